@@ -51,8 +51,8 @@ impl Data {
         out.resize(self.key_len, b'.');
         let first = match self.gap {
             None => mix(i),
-            // Add a random offset within the gap, so that ordered keys look as random as unordered
-            // ones.
+            // Ordered keys are spaced `gap` apart. Add a random offset smaller than `gap`, so that
+            // they look as random as unordered keys.
             Some(gap) => i * gap + ((u128::from(mix(i)) * u128::from(gap)) >> 64) as u64,
         };
         out[..8].copy_from_slice(&first.to_be_bytes());

@@ -21,8 +21,8 @@ pub struct Zipf {
 
 impl Zipf {
     const THETA: f64 = 0.99;
-    /// YCSB always draws from ten billion items and then hashes the result into the actual number
-    /// of keys.
+    /// Number of items from which the distribution draws. YCSB always draws from ten billion items,
+    /// and then hashes the result to map it to one of the actual keys.
     const DRAWN: f64 = 10_000_000_000.0;
     const ZETA_DRAWN: f64 = 26.469_028_201_783_02;
 

@@ -31,8 +31,8 @@ pub enum Keys {
 pub enum Work {
     /// Measure the limits of the hardware, without any store.
     Machine,
-    /// Run a load, gets, scans and mixed workloads on one store, then kill it and measure reopening
-    /// it.
+    /// Run the load, get, scan and mixed workloads on one store. Then kill the process and measure
+    /// how long the store takes to reopen.
     Summary,
     /// Set each key once.
     Load,
@@ -228,8 +228,8 @@ impl Row {
     /// Returns whether each run needs its own child process and an empty directory.
     ///
     /// This is true for workloads that change the amount of data or are sensitive to fluctuations
-    /// in disk performance, and the stores then take turns. Other benchmarks repeat their timed
-    /// phase on the same store.
+    /// in disk performance. For these workloads, the runs of the different stores are interleaved.
+    /// Other benchmarks repeat their timed phase on the same store.
     pub fn starts_fresh(&self) -> bool {
         matches!(
             self.work,

@@ -93,8 +93,9 @@ impl Run<'_> {
         let mut cells: Vec<Cell> = stores.iter().map(|_| Cell::default()).collect();
         let runs = row.runs(usize::from(self.args.runs));
         println!("{}: {}", row.name, heading(row, &self.args.settings(value, runs)));
-        // Interleave the runs of the stores, so that fluctuations in machine performance affect
-        // them all. If the runs reuse one filled store, a single child performs them all instead.
+        // Alternate between the stores after each run, so that fluctuations in machine performance
+        // affect all stores alike. The exception is a benchmark that fills a store once and reuses
+        // it: a single child process then performs all runs for that store.
         let (rounds, in_child) = if row.starts_fresh() { (runs, 1) } else { (1, runs) };
         for _ in 0..rounds {
             for (store, cell) in stores.iter().zip(&mut cells) {
@@ -144,7 +145,7 @@ impl Run<'_> {
         }
         task.part = Part::Measure;
         let mut second = supervise(&task, limit)?;
-        // The summary benchmark uses two children for one run, so merge their metrics.
+        // The summary benchmark splits one run across two child processes, so merge their metrics.
         if let Some(Message::Run { figures: earlier, .. }) = messages.first()
             && let Some(Message::Run { figures, .. }) = second.first_mut()
         {

@@ -8,13 +8,18 @@ use crate::tree::SourceTree;
 /// Maps each pair of importing and imported module to the source location of the first such import.
 type Imports<'a> = BTreeMap<(&'a str, String), String>;
 
-/// Reports the import cycles of the crate `name`. Imports by the module `hub` are ignored, and the
-/// modules in the directories `groups` count as top-level modules.
-pub fn check(tree: &SourceTree, name: &str, hub: Option<&str>, groups: &[&str]) -> Vec<String> {
+/// Reports the import cycles of the crate `crate_name`. Imports by the module `ignored_module` are
+/// ignored, and the modules in the directories `groups` count as top-level modules.
+pub fn check(
+    tree: &SourceTree,
+    crate_name: &str,
+    ignored_module: Option<&str>,
+    groups: &[&str],
+) -> Vec<String> {
     let files: Vec<_> =
-        tree.production_files().filter(|file| file.crate_and_path().0 == name).collect();
+        tree.production_files().filter(|file| file.crate_and_path().0 == crate_name).collect();
     if files.is_empty() {
-        return vec![format!("{name}: must have no cycles, but is no crate")];
+        return vec![format!("{crate_name}: must have no cycles, but is no crate")];
     }
     let library = files.iter().find(|file| file.crate_and_path().1 == "src/lib.rs");
     let origins = library.map(|&file| origins(&file.text)).unwrap_or_default();
@@ -40,7 +45,7 @@ pub fn check(tree: &SourceTree, name: &str, hub: Option<&str>, groups: &[&str]) 
             }
         }
     }
-    imports.retain(|(from, _), _| Some(*from) != hub);
+    imports.retain(|(from, _), _| Some(*from) != ignored_module);
     let cyclic = imports.iter().filter(|((from, to), _)| from != to && reaches(&imports, to, from));
     cyclic.map(|((from, to), place)| format!("{place}: {from} imports {to} in a cycle")).collect()
 }

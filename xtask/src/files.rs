@@ -18,9 +18,9 @@ pub fn check_todo_markers(tree: &SourceTree, markers: &[&str]) -> Vec<String> {
     findings
 }
 
-pub fn check_forbidden_names(tree: &SourceTree, walls: &[NameRestriction]) -> Vec<String> {
+pub fn check_forbidden_names(tree: &SourceTree, restrictions: &[NameRestriction]) -> Vec<String> {
     let mut findings = Vec::new();
-    for NameRestriction { around, except, names, why } in walls {
+    for NameRestriction { around, except, names, why } in restrictions {
         for folder in around.iter().chain(*except) {
             if !tree.rust_files().any(|file| file.path.starts_with(folder)) {
                 findings.push(format!("{folder}: a wall names this path, which has no files"));

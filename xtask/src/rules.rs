@@ -132,7 +132,8 @@ pub const ALLOWED_IGNORE_REASONS: &[&str] = &[
     "needs root",                 // tests that need root
     "needs the whole machine",    // thirty nodes
     "needs a process of its own", // goals
-    // Tests with the following reasons are only utilities, so no CI step needs to run them.
+    // Tests that are ignored for the following reasons are only utilities, so no CI step needs to
+    // run them.
     "the process that the other tests start",
     "writes into the source tree",
 ];

@@ -122,7 +122,7 @@ pub fn identifiers(text: &str) -> impl Iterator<Item = &str> {
     text.split(|it| !is_identifier_char(it)).filter(|word| !word.is_empty())
 }
 
-/// Returns the identifier at the start of `text`, which may be empty.
+/// Returns the identifier at the start of `text`, or an empty string if there is none.
 pub fn leading_identifier(text: &str) -> &str {
     text.split(|it| !is_identifier_char(it)).next().unwrap_or_default()
 }

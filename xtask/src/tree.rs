@@ -78,8 +78,8 @@ impl File {
         File { path, text, lines: OnceCell::new() }
     }
 
-    /// Returns the name of the directory of the crate that contains this file, and the file's path
-    /// within that directory. Both are empty unless the file is a manifest or is below `src`.
+    /// Returns the directory name of this file's crate, and the file's path within that directory.
+    /// Both are empty unless the file is a manifest or is below `src`.
     pub fn crate_and_path(&self) -> (&str, &str) {
         let Some(end) = self.path.find("/src/").or_else(|| self.path.find("/Cargo.toml")) else {
             return ("", "");

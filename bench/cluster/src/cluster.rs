@@ -228,8 +228,8 @@ impl Contact {
 
 /// The requests of a batch that have not succeeded yet.
 struct Rest {
-    /// The index of each pending request, and the node that it was redirected to, which overrides
-    /// the slot map.
+    /// The index of each pending request, together with the target node if the request was
+    /// redirected. A redirect takes precedence over the slot map.
     pending: Vec<(usize, Option<NodeIndex>)>,
     /// Why the last attempt did not succeed.
     why: String,

@@ -98,7 +98,7 @@ pub async fn run(options: &Options) -> Result<Report, String> {
             let connections = options.connections();
             let connected: Vec<_> =
                 (0..connections).map(|_| EtcdClient::new(options)).collect::<Result<_, _>>()?;
-            // Spread the clients that share channels across different starting endpoints.
+            // Clients that share the same connections should start with different endpoints.
             let clients = (0..options.clients).map(|number| {
                 connected[number % connections].beginning_at(number + number / connections)
             });
@@ -176,7 +176,8 @@ impl Plan {
             let key = self.keys.key(random.u64(..self.options.keys));
             tries += 1;
             let fits = |first: &Request| client.together(&first.key, &key);
-            // Limit the attempts to find keys on the same node, which may own very few slots.
+            // The keys of a batch should belong to the same node. Limit the attempts to find such
+            // keys, because that node may own very few slots.
             if batch.first().is_none_or(fits) || tries > 100 * self.options.pipeline {
                 batch.push(self.request(key, random));
             }

@@ -121,8 +121,8 @@ pub struct Successes {
 }
 
 impl Successes {
-    /// Creates counters for a run of at most `length`. Later successes are counted in the last
-    /// millisecond.
+    /// Creates one counter for each millisecond of a run that lasts at most `length`. Successes
+    /// that occur after that time are added to the last counter.
     pub fn new(begun: Instant, length: Duration) -> Successes {
         let count = length.as_millis() as usize + 1;
         Successes { begun, by_ms: (0..count).map(|_| AtomicU32::new(0)).collect() }

@@ -146,7 +146,7 @@ pub trait Store: Send + Sync {
     fn close(self: Box<Self>) -> Result<()>;
 }
 
-/// The error of a store that cannot be compacted while it is in use.
+/// The error message for a store that cannot be compacted while it is in use.
 pub const NO_COMPACTION: &str = "n/a: no online compaction call";
 
 const MISSING_KEY: &str = "a key of a transaction is missing";

@@ -1,5 +1,5 @@
-//! Times every set with a sync before its acknowledgment. The disk's own sync latency is measured
-//! just beforehand, because it can vary from minute to minute.
+//! Measures the latency of writes that are each synced to disk before they are acknowledged. The
+//! disk's own sync latency is measured just beforehand, because it can vary from minute to minute.
 
 use std::sync::Mutex;
 use std::time::Duration;

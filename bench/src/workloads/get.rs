@@ -15,7 +15,7 @@ const DRAWN: usize = 1 << 21;
 /// The first key number in the range that is never written.
 const ABSENT: u64 = 1 << 40;
 
-/// Measures gets, after a pass that warms caches up.
+/// Measures the performance of `get` operations after a cache warm-up pass.
 pub fn run(bench: &Bench<'_>, pick: Pick, threads: usize, say: Say<'_>) -> Result<()> {
     let store = bench.open(Durability::Os)?;
     bench.fill(&*store, 0)?;

@@ -1,4 +1,4 @@
-//! The benchmark workloads, with one module per family, and the loop that times them.
+//! The benchmark workloads and the loop that times them. Each kind of workload has its own module.
 
 mod compaction;
 mod durable;

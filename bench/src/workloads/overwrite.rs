@@ -7,7 +7,7 @@ use crate::Result;
 use crate::stores::{Durability, Store};
 use crate::usage::{Cpu, device_bytes_written};
 
-/// How often each key is overwritten.
+/// Number of times that each key is overwritten.
 pub const ROUNDS: u32 = 3;
 
 /// Measures the performance of overwrites and the disk space used afterwards.

@@ -7,7 +7,7 @@ use super::phase::Plan;
 use super::{Bench, Say};
 use crate::Result;
 
-/// Measures counts of ranges with `length` keys.
+/// Measures how fast the store counts the keys in a range that contains `length` keys.
 pub fn count(bench: &Bench<'_>, length: u64, say: Say<'_>) -> Result<()> {
     let length = length.min(bench.keys);
     let store = bench.open_filled()?;

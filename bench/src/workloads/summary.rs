@@ -1,5 +1,5 @@
-//! Measures the results shown on the benchmark page. All phases share one store, because filling it
-//! takes longer than all of them together.
+//! Measures the results shown on the benchmark page. All phases share one store, because filling a
+//! store takes longer than running all the phases.
 
 use super::phase::Plan;
 use super::{Bench, Message, Say, get, reopen, scan, ycsb};

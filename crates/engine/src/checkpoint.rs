@@ -81,7 +81,8 @@ const SEGMENT_LENGTH: usize = 64;
 /// Length in bytes of the header that precedes a keyspace's tables.
 const KEYSPACE_LENGTH: usize = 20;
 const TRAILER_LENGTH: usize = 16;
-/// Reserved keyspace number that marks the block holding the count of removed key ranges.
+/// A reserved value that a checkpoint stores in place of a keyspace number. It identifies the block
+/// that holds the number of removed key ranges.
 const REMOVALS: u32 = 1 << 16;
 /// Reserved keyspace number that marks the checkpoint block of displaced index entries, which are
 /// entries that a write replaced without reading their records.
@@ -161,10 +162,10 @@ impl Checkpointer {
 /// How much of a segment is read when the store is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplayExtent {
-    /// Only the part that the checkpoint does not cover is read.
+    /// Only the part of the segment that is not covered by the checkpoint is read.
     Rest = 0,
-    /// The whole segment is read, because a replicated log needs entries or states in it, or
-    /// because its records shadow older ones.
+    /// The whole segment is read. This is necessary if it contains entries or state records that a
+    /// replicated log needs, or if its records shadow older records.
     Whole = 1,
 }
 

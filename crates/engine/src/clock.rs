@@ -55,7 +55,8 @@ const WORTH_RECORDING: u64 = 100;
 /// The clock as recorded in the manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockRecord {
-    /// The time on the expiry clock, or a time up to [`MANIFEST_TIME_LEAD`] ahead of it.
+    /// The recorded time of the expiry clock. It may be up to [`MANIFEST_TIME_LEAD`] ahead of the
+    /// clock's actual time.
     pub time: UnixMillis,
     /// Milliseconds by which the expiry clock was ahead of the wall clock; negative if it was
     /// behind.
@@ -78,12 +79,13 @@ pub struct ExpiryClock {
     /// time.
     shown_deviation: AtomicI64,
     latest: AtomicU64,
-    /// The time to record in the manifest, if it is later than the current time.
+    /// A lower bound on the time to record in the manifest. It takes effect only if it is later
+    /// than the current time.
     pledged: AtomicU64,
     /// The timestamp beyond which the clock does not advance.
     ceiling: AtomicU64,
-    /// A second upper limit on the clock, used while the store replicates from a source whose
-    /// writes arrive late.
+    /// An upper limit on the clock in addition to `ceiling`, used while the store replicates from a
+    /// source whose writes arrive late.
     hold: AtomicU64,
     /// The timestamp currently recorded in the manifest.
     recorded: AtomicU64,
@@ -188,8 +190,8 @@ impl ExpiryClock {
     }
 
     /// Converts a wall-clock timestamp to an expiry-clock timestamp.
-    pub fn to_expiry_time(&self, time_of_day: UnixMillis) -> UnixMillis {
-        add_millis(time_of_day, self.wall_time_offset())
+    pub fn to_expiry_time(&self, wall_time: UnixMillis) -> UnixMillis {
+        add_millis(wall_time, self.wall_time_offset())
     }
 
     /// Converts an expiry-clock timestamp to a wall-clock timestamp.
@@ -218,10 +220,10 @@ impl ExpiryClock {
         self.is_set.load(Ordering::Acquire)
     }
 
-    /// Adjusts the clock by the `correction`, in milliseconds, that the cluster agreed on, and
+    /// Adjusts the clock by `correction_millis`, the correction that the cluster agreed on, and
     /// starts it. A clock that is already running pauses rather than going backward.
-    pub fn set(&self, correction: i64) {
-        self.offset.fetch_add(correction, Ordering::AcqRel);
+    pub fn set(&self, correction_millis: i64) {
+        self.offset.fetch_add(correction_millis, Ordering::AcqRel);
         if self.is_set.load(Ordering::Acquire) {
             return;
         }
@@ -239,7 +241,7 @@ impl ExpiryClock {
         self.is_set.store(false, Ordering::Release);
     }
 
-    /// Sets by how many milliseconds the expiry clock is ahead of the wall clocks of the cluster.
+    /// Records how far the expiry clock is ahead of the cluster's wall clocks, in milliseconds.
     pub fn set_cluster_deviation(&self, deviation: i64) {
         self.agreed_deviation.store(deviation, Ordering::Relaxed);
         self.update_wall_clock_deviation();
@@ -256,10 +258,10 @@ impl ExpiryClock {
         self.ceiling.store(ceiling.map_or(u64::MAX, |ceiling| ceiling.0), Ordering::Relaxed);
     }
 
-    /// Stops the clock when it reaches `hold`, independently of the ceiling. `None` releases the
-    /// hold.
-    pub fn set_pause_time(&self, hold: Option<UnixMillis>) {
-        self.hold.store(hold.map_or(u64::MAX, |hold| hold.0), Ordering::Relaxed);
+    /// Stops the clock when it reaches `pause_time`, independently of the ceiling. `None` releases
+    /// the hold.
+    pub fn set_pause_time(&self, pause_time: Option<UnixMillis>) {
+        self.hold.store(pause_time.map_or(u64::MAX, |pause_time| pause_time.0), Ordering::Relaxed);
     }
 
     fn limit(&self) -> u64 {
@@ -274,8 +276,8 @@ impl ExpiryClock {
         self.recorded_deviation.store(record.deviation, Ordering::Relaxed);
     }
 
-    /// Returns whether a key that was reported as expired would be live again if the clock
-    /// restarted from the time in the manifest.
+    /// Returns whether a key that was reported as expired has a deadline later than the time saved
+    /// in the manifest. Such a key would reappear if the clock restarted from the saved time.
     pub(crate) fn is_ahead_of_manifest(&self) -> bool {
         self.shown.load(Ordering::Relaxed) > self.recorded.load(Ordering::Relaxed)
     }
@@ -307,16 +309,17 @@ impl ExpiryClock {
         ClockRecord { time: record.time.max(pledged), ..record }
     }
 
-    /// Advances the time to be recorded in the manifest if the clock has nearly caught up with it.
-    /// Returns whether the manifest must be saved.
+    /// The time recorded in the manifest is kept ahead of the clock. This advances it if the clock
+    /// has nearly caught up, and returns whether the manifest must be saved as a result.
     pub(crate) fn advance_manifest_time(&self) -> bool {
         if !self.is_set() {
             return false;
         }
         let now = self.now().0;
         let lead = MANIFEST_TIME_LEAD.as_millis() as u64;
-        // The clock may be paused after an unclean shutdown. Use the free-running time, so that the
-        // recorded time is not pushed even further ahead.
+        // After an unclean shutdown, the expiry clock may be paused at a time in the future. Use
+        // the free-running time instead, so that the time recorded in the manifest is not pushed
+        // even further ahead.
         let running = self.unclamped_now().0.min(self.limit());
         let short = self.pledged.load(Ordering::Relaxed) < now.max(running + lead / 2);
         if short {
@@ -325,8 +328,9 @@ impl ExpiryClock {
         short || self.has_unsaved_wall_clock_change()
     }
 
-    /// Stops recording a future time in the manifest, because a clean shutdown can record the exact
-    /// time. Returns whether a future time had been set.
+    /// Makes the manifest store the exact time from now on, instead of a time slightly ahead of the
+    /// clock. This is used for a clean shutdown. Returns whether a time ahead of the clock had been
+    /// set.
     pub(crate) fn reset_manifest_time(&self) -> bool {
         self.pledged.swap(0, Ordering::Relaxed) > 0
     }

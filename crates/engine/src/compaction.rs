@@ -78,7 +78,7 @@ const MIN_STALE_BYTES_TO_SEAL: u64 = 1 << 20;
 /// `Maintenance::OnClose` skips compaction if there are no more than this many stale bytes.
 const NEGLIGIBLE_STALE_BYTES: u64 = 4 << 20;
 /// How readily defragmentation and compression yield to other threads, from 0 to 1. They yield less
-/// than ordinary compaction, because read performance depends on their results.
+/// than ordinary compaction, because reads get faster once their work is done.
 const REARRANGE_YIELDING: f64 = 0.25;
 
 /// The goal of a compaction run, which determines how aggressively it reclaims space.
@@ -86,7 +86,7 @@ const REARRANGE_YIELDING: f64 = 0.25;
 pub enum CompactionGoal {
     /// Reduce stale data to the percentage that the options allow.
     Busy,
-    /// Reduce stale data below the configured percentage, because the store is idle.
+    /// The store is idle, so reduce stale data further than the configured percentage requires.
     Idle,
     /// Reclaim all stale data.
     Full,
@@ -94,11 +94,11 @@ pub enum CompactionGoal {
     Gather,
     /// Copy values in the background to compress them, rather than to reclaim stale data.
     Shrink,
-    /// Make room for writes on a nearly full disk, by rewriting the segments that are worth the
-    /// work.
+    /// Make room for writes on a nearly full disk, by rewriting the segments that free enough space
+    /// to justify the cost.
     ForWrites,
-    /// Reclaim any amount of space, however small, because garbage has consumed the space needed
-    /// for updates or removals.
+    /// Reclaim any amount of space, however small. This goal is used when garbage occupies the
+    /// space that updates or removals need.
     ForRemoves,
 }
 
@@ -135,8 +135,8 @@ pub struct Compactor {
     /// Writes checkpoints that become due during a long rewrite.
     pub checkpointer: Arc<Checkpointer>,
     pub signals: Arc<Signals>,
-    /// Whether to reclaim even small amounts of garbage while the store is busy, and to compact
-    /// before rejecting a write for lack of space.
+    /// Whether saving disk space has priority. If so, even small amounts of garbage are reclaimed
+    /// while the store is busy, and compaction runs before a write is rejected for lack of space.
     pub saves_space: AtomicBool,
     /// Bytes copied by defragmentation since the store was opened.
     pub gathered: AtomicU64,
@@ -145,14 +145,14 @@ pub struct Compactor {
 }
 
 impl Compactor {
-    /// Rewrites one segment if `effort` calls for it, within the configured I/O budget. A corrupt
+    /// Rewrites one segment if `goal` calls for it, within the configured I/O budget. A corrupt
     /// segment is left unchanged and does not cause an error.
     ///
     /// # Errors
     /// Returns [`Error::DiskFull`] if space runs out, in which case nothing is lost. Any other
     /// error fences the store against further writes.
-    pub fn run_background(&self, effort: CompactionGoal) -> Result<Compacted> {
-        if effort == CompactionGoal::Idle {
+    pub fn run_background(&self, goal: CompactionGoal) -> Result<Compacted> {
+        if goal == CompactionGoal::Idle {
             self.seal_stale_segments(&mut self.maintenance.lock(), |segment| {
                 let stale = segment.usage().stale;
                 stale >= MIN_STALE_BYTES_TO_SEAL
@@ -162,10 +162,10 @@ impl Compactor {
         let mut survivors = self.maintenance.lock();
         let mut done = Compacted::default();
         let output = survivors.output_segment_id();
-        let victim = SegmentSurvey::of(&self.segments).choose_victim(self, output, effort, None);
+        let victim = SegmentSurvey::of(&self.segments).choose_victim(self, output, goal, None);
         let Some(victim) = victim else { return Ok(done) };
         let _loan = self.borrow_disk_space();
-        survivors.compact(self, &victim, effort, &mut done)?;
+        survivors.compact(self, &victim, goal, &mut done)?;
         drop((victim, survivors));
         if self.is_low_on_disk_space() {
             // The removed segment no longer counts as garbage, so its space must not stay in use
@@ -200,8 +200,8 @@ impl Compactor {
     /// keeps shutdown fast while still bounding the log size across many restarts.
     pub fn run_on_close(&self) -> Result<()> {
         let written = self.log_end.lock().appended;
-        // First check the records whose index entries were replaced without being read, because
-        // most of them turn out to be stale.
+        // First verify the blind writes, which replaced index entries without reading the old
+        // records. Most of those records turn out to be stale.
         let _ = blind::verify_all_blind_writes(&self.segments, &self.contents.keyspaces);
         if written == 0 || !self.has_much_stale() {
             return Ok(());
@@ -246,8 +246,8 @@ impl Compactor {
         self.log_end.lock().retire_segment_if_nonempty();
         self.syncer.seal_full_segments()?;
         let first = self.compact_all(progress)?;
-        // A second pass can drop the tombstones that were only needed for the segments just
-        // removed.
+        // Compact a second time to drop the tombstones that were only needed to shadow records in
+        // the segments that the first pass removed.
         self.maintenance.lock().seal(&self.segments)?;
         let second = self.compact_all(progress)?;
         self.reclaim_deleted_files();
@@ -292,16 +292,16 @@ impl Compactor {
             state.done += length;
             drop((survey, victim));
             if self.is_low_on_disk_space() && !self.wait_for_file_reclamation() {
-                // A reader is keeping the removed files alive, so further copies would only fill
-                // the disk.
+                // Stop compacting. A reader is preventing the space of the removed files from being
+                // freed, so copying more records would only fill the disk.
                 break;
             }
         }
         full.filter(|_| done.segments == 0).map_or(Ok(done), Err)
     }
 
-    /// Marks records that have been copied elsewhere as stale, so that compaction can reclaim them.
-    /// The caller must hold the maintenance lock.
+    /// Marks the originals of copied records as stale, so that compaction can reclaim them. The
+    /// caller must hold the maintenance lock.
     fn count_originals_as_stale(&self) {
         self.segments.all().iter().for_each(|segment| segment.mark_copied_bytes_stale());
     }
@@ -319,8 +319,9 @@ impl Compactor {
         }
         if self.checkpointer.is_due() {
             ignore_disk_full(match effort {
-                // Defragmentation and compression trigger many checkpoints, which would dominate
-                // their running time at the usual slow rate.
+                // Defragmentation and compression trigger many checkpoints. Write these at the
+                // compaction rate, because at the usual slow rate they would take up most of the
+                // running time.
                 CompactionGoal::Gather | CompactionGoal::Shrink => {
                     self.checkpointer.write_throttled(survivors, self.throttle(effort))
                 }

@@ -28,12 +28,12 @@ use crate::error::{Error, Result};
 /// Checks that this build supports compressed values.
 ///
 /// # Errors
-/// Returns [`Error::InvalidOption`] if it does not. The message names `user` as the reason that
-/// compression is required.
-pub fn require(user: &str) -> Result<()> {
+/// Returns [`Error::InvalidOption`] if it does not. The message names `required_by` as the reason
+/// that compression is required.
+pub fn require(required_by: &str) -> Result<()> {
     IS_AVAILABLE.then_some(()).ok_or_else(|| Error::InvalidOption {
         name: "zstd, a Cargo feature of aryavarth,",
         value: "off".to_owned(),
-        allowed: format!("on, for {user}"),
+        allowed: format!("on, for {required_by}"),
     })
 }

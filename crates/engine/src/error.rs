@@ -146,7 +146,7 @@ pub enum Error {
         name: String,
         /// The kind of the existing keyspace.
         actual: crate::KeyspaceKind,
-        /// The kind that the caller requested.
+        /// The kind of keyspace that the caller requested.
         expected: crate::KeyspaceKind,
     },
     /// The keyspace was first opened with different key or value types. Use those types, or convert
@@ -467,7 +467,8 @@ pub(crate) fn ignore_disk_full(outcome: Result<()>) -> Result<()> {
     }
 }
 
-/// Ignores errors caused by corrupt or unreadable data, for optional work.
+/// Ignores errors caused by corrupt or unreadable data. Use this for work that can safely be
+/// skipped.
 pub(crate) fn ignore_unreadable(outcome: Result<()>) -> Result<()> {
     match outcome {
         Err(error) if error.is_corruption() || error.is_unreadable() => Ok(()),

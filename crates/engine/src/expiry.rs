@@ -33,7 +33,7 @@ pub use watcher::DeadlineWatcher;
 use watcher::{DeadlineNotifier, SweepPeriod};
 
 /// Number of index parts swept per round, where a part is one hash table or a run of ordered keys.
-/// The default keyspace takes 64 rounds, and any other hashed keyspace takes one.
+/// Sweeping the default keyspace takes 64 rounds, and sweeping any other hashed keyspace takes one.
 const PARTS_PER_ROUND: usize = 64;
 /// Number of keys of an ordered keyspace that are swept as one part.
 const KEYS_IN_PART: usize = 1024;
@@ -61,8 +61,8 @@ pub struct ExpirySweep {
     /// The next table to sweep in a hashed keyspace, or the rank of the next key in an ordered one.
     next: u64,
     pass: Pass,
-    /// The interval between `DeadlineWatcher::swept` notifications in which the current pass over
-    /// the keys began.
+    /// The sweep period in which the current pass over the keys began. A period is the interval
+    /// between two `DeadlineWatcher::swept` notifications.
     began_in: SweepPeriod,
 }
 
@@ -173,8 +173,8 @@ impl Expirer {
                 (ExpiringKey::Ordered { location, .. }, KeyIndex::Ordered(_)) => {
                     self.visit(keyspace, location, &guard);
                 }
-                // The keyspace was dropped, and its number has been reused for one of a different
-                // kind.
+                // The keyspace was dropped, and its number has been reused for a keyspace with a
+                // different kind of index.
                 _ => {}
             }
         }
@@ -307,8 +307,8 @@ enum Visited {
 /// killed and the wall clock is set back.
 pub fn persist_clock(segments: &Segments) {
     if has_expiring_records(segments) && segments.clock.advance_manifest_time() {
-        // If the disk is full, the next round retries. Any other failure fences the store, which
-        // the next write reports.
+        // The error can be ignored. If the disk is full, the save is retried in the next round. Any
+        // other failure makes the store stop accepting writes, so the next write reports it.
         let _ = segments.save_manifest();
     }
 }
@@ -357,7 +357,8 @@ mod tests {
         let disk = SimDisk::new();
         let store = open(&disk, Maintenance::Manual);
         let ordered = store.keyspace("ordered", Keyspace::ordered()).unwrap();
-        // The first call enables the tracking of near deadlines.
+        // Call this once beforehand, because keys that expire soon are only tracked after the first
+        // call.
         store.core().expirer.remove_due_keys();
         for keyspace in [&*store, &ordered] {
             fill(keyspace, UnixMillis(store.now().0 + 300));

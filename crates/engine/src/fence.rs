@@ -16,8 +16,8 @@ use crate::error::{Error, Result};
 pub struct WriteFence {
     /// The error that writes return once the fence is raised.
     refusal: OnceLock<Error>,
-    /// Whether the operating system may have dropped pages that a later sync would report as
-    /// durable.
+    /// Whether the operating system may have discarded pages without writing them. If so, a later
+    /// sync could succeed even though those pages are not durable.
     has_lost_pages: AtomicBool,
 }
 

@@ -278,15 +278,15 @@ pub fn operations(bytes: &[u8]) {
 
 // --- random input without a fuzzer ---
 
-/// Calls `target` with `times` random inputs of up to `most` bytes. The seeds are fixed, so
-/// failures are reproducible.
+/// Calls `target` with `times` random inputs of up to `max_input_length` bytes. The seeds are
+/// fixed, so failures are reproducible.
 ///
 /// # Panics
 /// Panics if the target does, with the seed in the message.
-pub fn run_with_random_inputs(times: u64, most: usize, target: impl Fn(&[u8])) {
+pub fn run_with_random_inputs(times: u64, max_input_length: usize, target: impl Fn(&[u8])) {
     for seed in 1..=times {
         let mut random = Random::new(seed);
-        let length = random.below(most as u64 + 1);
+        let length = random.below(max_input_length as u64 + 1);
         let bytes: Vec<u8> = (0..length).map(|_| random.u64() as u8).collect();
         let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| target(&bytes)));
         assert!(outcome.is_ok(), "seed {seed}: {} bytes {}", bytes.len(), bytes.escape_ascii());

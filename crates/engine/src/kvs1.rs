@@ -60,7 +60,7 @@ pub(crate) struct Kvs1Line<'a> {
 /// Whether a log is allowed to end with an incomplete line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
-    /// The last log: a crash may have truncated its last line.
+    /// This is the last log file, so a crash may have truncated its last line.
     MayBeTorn,
     /// An earlier log: it was completed before the next one was started.
     Whole,
@@ -69,9 +69,10 @@ enum End {
 /// Returns the KVS1 logs among a store's `files`, in replay order.
 ///
 /// These are the files named `<number>.log` that are not segments. If a manifest exists, such a
-/// file may also be a segment whose creation was interrupted. After conversion, a log is recognized
-/// by `{` as its first non-whitespace byte. Before conversion, files that start differently are
-/// returned too, because they are corrupt and must be reported.
+/// file may also be a segment whose creation was interrupted. Once the store has been converted, a
+/// file therefore counts as a KVS1 log only if its first non-whitespace byte is `{`. Before the
+/// conversion, files that start with any other byte are returned too, because they are corrupt and
+/// must be reported.
 ///
 /// # Errors
 /// Returns [`Error::UnfinishedCopy`] if the files are left over from an interrupted copy, and
@@ -105,8 +106,8 @@ pub(crate) fn find_logs(
         }
     }
     logs.sort_by(|a, b| (a.number, &a.path).cmp(&(b.number, &b.path)));
-    // An empty file may also be a segment whose creation was interrupted, so the log before it may
-    // be the last one.
+    // Only the last log may end with a torn write. However, a trailing empty file may really be a
+    // segment whose creation was interrupted, so the log before it may be the last one.
     for log in logs.iter_mut().rev() {
         log.end = End::MayBeTorn;
         if !log.is_empty(disk)? {
@@ -116,8 +117,9 @@ pub(crate) fn find_logs(
     Ok(logs)
 }
 
-/// Fails if the only logs in the directory are segments that were allocated but never written.
-/// Older releases copied files directly into `logs`, and left such files behind when interrupted.
+/// Fails if all the log files in the directory are segments that were allocated but never written.
+/// Older releases copied files directly into `logs`, so an interrupted copy could leave such
+/// segments behind.
 fn refuse_unwritten_segments(
     disk: &dyn Disk,
     names: &StorePaths,
@@ -142,14 +144,14 @@ fn refuse_unwritten_segments(
 ///
 /// # Errors
 /// Fails in the same cases as [`find_logs`], or if the directory or the manifest cannot be read.
-pub(crate) fn unconverted_logs(disk: &dyn Disk, names: &StorePaths) -> Result<Vec<Kvs1Log>> {
-    let manifest = Manifest::load(disk, names)?;
-    let files = list(disk, names)?;
-    let logs = find_logs(disk, names, &files, manifest.as_ref())?;
+pub(crate) fn unconverted_logs(disk: &dyn Disk, paths: &StorePaths) -> Result<Vec<Kvs1Log>> {
+    let manifest = Manifest::load(disk, paths)?;
+    let files = list(disk, paths)?;
+    let logs = find_logs(disk, paths, &files, manifest.as_ref())?;
     let is_later = match manifest.map(|manifest| manifest.origin) {
         // If there are segments, the store is already in the current format and has lost its
         // manifest.
-        None => !logs.is_empty() && has_segments(disk, names, &files)?,
+        None => !logs.is_empty() && has_segments(disk, paths, &files)?,
         Some(origin) => origin != StoreOrigin::Kvs1Converting,
     };
     Ok(if is_later { Vec::new() } else { logs })
@@ -292,8 +294,8 @@ mod tests {
             list(&self.disk, &self.names).unwrap()
         }
 
-        /// Returns the numbers of the detected logs, optionally given a manifest with this origin
-        /// and next segment ID.
+        /// Returns the numbers of the KVS1 logs that are detected. If `manifest` is set, detection
+        /// uses a manifest with that origin and next segment ID.
         fn numbers(&self, manifest: Option<(StoreOrigin, u64)>) -> Vec<u64> {
             let manifest = manifest.map(|(origin, next)| Manifest {
                 has_compression: false,

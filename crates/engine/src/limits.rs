@@ -4,18 +4,17 @@
 pub const MAX_KEY_LENGTH: usize = 64 << 10;
 /// Longest value, in bytes (512 MiB).
 pub const MAX_VALUE_LENGTH: usize = 512 << 20;
-/// Minimum size in bytes (4 KiB) of a value that is not rewritten when only its expiry time
-/// changes.
+/// A value of at least this many bytes (4 KiB) is not rewritten when only its expiry time changes.
 #[cfg(not(any(test, feature = "simulation")))]
 pub const LONG_VALUE: usize = 4 << 10;
-/// Minimum size in bytes of a value that is not rewritten when only its expiry time changes,
-/// lowered for the small stores in tests.
+/// A value of at least this many bytes is not rewritten when only its expiry time changes. Tests
+/// use this lower threshold because their stores are small.
 #[cfg(any(test, feature = "simulation"))]
 pub const LONG_VALUE: usize = 100;
 /// Maximum total size of the records in a batch, in bytes (1 GiB). A batch is always written to a
 /// single segment.
 pub const MAX_BATCH_BYTES: u64 = 1 << 30;
-/// Smallest segment, in bytes (4 KiB).
+/// Minimum size of a segment, in bytes (4 KiB).
 pub const MIN_SEGMENT_SIZE: u64 = 4 << 10;
 /// Largest segment, in bytes (128 MiB). The index stores the offset of a record in 24 bits, in
 /// units of 8 bytes.
@@ -35,12 +34,12 @@ pub const MAX_TYPE_NAME_LENGTH: usize = 255;
 /// Size limit in bytes (256 KiB) for the manifest's list of removed ranges. Once it is reached,
 /// ranges are removed key by key.
 pub(crate) const MAX_REMOVED_RANGES_LENGTH: usize = 256 << 10;
-/// A range with at most this many keys is removed with a batch of individual tombstones. That takes
-/// one sync, whereas updating the manifest takes several.
+/// A range with at most this many keys is removed with a batch of individual tombstones. Such a
+/// batch takes one sync, whereas recording the removed range in the manifest takes several.
 #[cfg(not(any(test, feature = "simulation")))]
 pub(crate) const FEW_KEYS: u64 = 1000;
-/// Maximum number of keys in a range that is removed with individual tombstones, lowered for the
-/// small stores in tests.
+/// A range with at most this many keys is removed with individual tombstones. Tests use this lower
+/// limit because their stores are small.
 #[cfg(any(test, feature = "simulation"))]
 pub(crate) const FEW_KEYS: u64 = 2;
 /// Maximum number of segments in a store.

@@ -50,7 +50,7 @@ const HAS_COMPRESSION: u16 = 1;
 /// Whether a segment holds new writes or the output of compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SegmentRole {
-    /// Records in the order in which they were written.
+    /// The segment holds new writes, in the order in which they were made.
     Log = 1,
     /// Records that compaction copied from other segments.
     Survivors = 2,
@@ -79,10 +79,11 @@ pub enum StoreOrigin {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentEntry {
     pub id: SegmentId,
-    /// The length of the file that is known to be synced.
+    /// The offset up to which the file is known to be synced.
     pub synced: u64,
     /// A lower bound on the sequence number of any record that overwrites or removes a value in
-    /// this segment. Older tombstones therefore shadow nothing in it.
+    /// this segment. A tombstone with a lower sequence number therefore cannot apply to any value
+    /// in this segment.
     pub born: Sequence,
     pub role: SegmentRole,
     pub state: SegmentState,
@@ -213,8 +214,8 @@ impl Manifest {
     /// # Errors
     /// Returns [`Error::Io`] if the file cannot be read, or any error from
     /// [`decode`](Manifest::decode).
-    pub fn load(disk: &dyn Disk, names: &StorePaths) -> Result<Option<Manifest>> {
-        Ok(Manifest::load_with_version(disk, names)?.map(|(manifest, _)| manifest))
+    pub fn load(disk: &dyn Disk, paths: &StorePaths) -> Result<Option<Manifest>> {
+        Ok(Manifest::load_with_version(disk, paths)?.map(|(manifest, _)| manifest))
     }
 
     /// Reads the manifest like [`load`](Manifest::load), and also returns its format version.
@@ -232,8 +233,8 @@ impl Manifest {
     /// # Errors
     /// Returns [`Error::Io`] on failure, in which case either the old or the new manifest may be on
     /// disk.
-    pub fn save(&self, disk: &dyn Disk, names: &StorePaths) -> Result<()> {
-        self.try_save(disk, names).map_err(UpdateFailure::error)
+    pub fn save(&self, disk: &dyn Disk, paths: &StorePaths) -> Result<()> {
+        self.try_save(disk, paths).map_err(UpdateFailure::error)
     }
 
     /// Saves the manifest like [`save`](Manifest::save), but also reports whether a failure may

@@ -40,7 +40,7 @@ pub const SEGMENT_VERSION: u32 = 1;
 pub const CHECKPOINT_VERSION: u32 = 4;
 /// Format version of manifests. Lower versions have the same layout, and no flags.
 pub const MANIFEST_VERSION: u16 = 10;
-/// The legacy manifest version that implies the compression flag.
+/// A legacy manifest version that has no flags, but is read as if the compression flag were set.
 pub const COMPRESSED_MANIFEST_VERSION: u16 = 7;
 
 /// The naming scheme for a store's folder and segments. It is detected from the folder that
@@ -167,8 +167,8 @@ impl StorePaths {
     }
 
     /// Returns whether a new store may be created in a folder that contains this file but no
-    /// manifest. That is allowed for leftovers of an interrupted creation, and for files that
-    /// belong to no program.
+    /// manifest. This is allowed if the file is left over from an interrupted attempt to create a
+    /// store, or if it is a hidden file or `lost+found`.
     pub fn is_allowed_in_new_store(&self, name: &str) -> bool {
         // `lost+found` exists in every new ext4 file system.
         matches!(name, LOCK | RESERVE | CHECKPOINT | "lost+found")

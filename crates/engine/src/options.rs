@@ -294,10 +294,10 @@ impl Options {
 
     /// Limits the combined read and write throughput of background compaction, in bytes per second.
     /// The default is 128 MiB, the minimum is 64 KiB, and `u64::MAX` removes the limit. The limit
-    /// is lifted while more than half of the log is stale, and before writers would be
-    /// [slowed](crate::KvStore::is_throttling_writes).
-    pub fn compaction_budget(mut self, bytes_a_second: u64) -> Options {
-        self.compaction_budget = bytes_a_second;
+    /// is lifted while more than half of the log is stale. It is also lifted before writers would
+    /// have to be [slowed](crate::KvStore::is_throttling_writes).
+    pub fn compaction_budget(mut self, bytes_per_second: u64) -> Options {
+        self.compaction_budget = bytes_per_second;
         self
     }
 
@@ -331,9 +331,9 @@ impl Options {
         self
     }
 
-    /// Limits the disk space in bytes for files that are kept only for snapshots. Beyond the limit,
-    /// the oldest snapshots are invalidated, and all of them are if the disk is full. Default: 16
-    /// GiB.
+    /// Limits the disk space in bytes for files that are kept only for snapshots. If the limit is
+    /// exceeded, the oldest snapshots are invalidated. If the disk is full, all snapshots are
+    /// invalidated. Default: 16 GiB.
     pub fn snapshot_space(mut self, bytes: u64) -> Options {
         self.snapshot_space = bytes;
         self
@@ -359,7 +359,8 @@ impl Options {
     pub(crate) fn with_read_only_overrides(self) -> Options {
         match self.access {
             StoreAccess::ReadWrite => self,
-            // With `Durability::Always`, closing the store does not attempt a final sync.
+            // A read-only store must not sync. `Durability::Always` is chosen because in that mode,
+            // closing the store does not attempt a final sync.
             StoreAccess::ReadOnly => self
                 .create(Create::Never)
                 .maintenance(Maintenance::Manual)

@@ -73,9 +73,9 @@ mod epoch {
             self.0.repin_after(work)
         }
 
-        /// Publishes this thread's deferred actions and runs any that are ready. Does nothing
-        /// inside a deferred action, because each action would recursively run the next, and
-        /// thousands of them would overflow the stack.
+        /// Publishes this thread's deferred actions and runs any that are ready. Does nothing when
+        /// called from a deferred action. Otherwise each action would run the next one recursively,
+        /// and a chain of thousands would overflow the stack.
         fn flush(&self) {
             if !ACTING.get() {
                 self.0.flush();
@@ -170,9 +170,9 @@ mod epoch {
         pub fn clear(&self, guard: &Guard) {
             let old = self.0.swap(Shared::null(), Ordering::AcqRel, &guard.0);
             if !old.is_null() {
-                // SAFETY: this swap alone unlinked `old`, so no later load can observe it and it is
-                // retired exactly once. `T: Send + 'static` allows any thread to drop it at any
-                // time.
+                // SAFETY: the swap unlinked `old`, so no later load can observe it. No other swap
+                // can have returned `old`, so it is retired exactly once. `T: Send + 'static`
+                // allows any thread to drop it at any time.
                 unsafe { guard.0.defer_destroy(old) };
             }
         }

@@ -165,8 +165,8 @@ pub enum RecordDecodeError {
     Short,
     /// A field has an invalid value.
     Field(&'static str),
-    /// The checksum does not match, because the bytes are corrupt or were written for a different
-    /// position.
+    /// The checksum does not match. Either the bytes are corrupt, or the record belongs at a
+    /// different position in the log.
     Checksum,
     /// The checksum matches, but the value cannot be decompressed.
     Compressed,
@@ -192,9 +192,9 @@ impl RecordDecodeError {
 pub struct ChecksumSalt(u32);
 
 impl ChecksumSalt {
-    pub fn new(store: u64, segment: SegmentId) -> ChecksumSalt {
+    pub fn new(store_id: u64, segment: SegmentId) -> ChecksumSalt {
         ChecksumSalt(crc32c::crc32c_append(
-            crc32c::crc32c(&store.to_le_bytes()),
+            crc32c::crc32c(&store_id.to_le_bytes()),
             &segment.0.to_le_bytes(),
         ))
     }
@@ -209,9 +209,13 @@ impl ChecksumSalt {
 
 /// Returns the encoded size in bytes, including padding, of a record with the given key and value
 /// lengths.
-pub fn encoded_length(key: usize, value: usize, expires_at: Option<UnixMillis>) -> u64 {
+pub fn encoded_length(
+    key_length: usize,
+    value_length: usize,
+    expires_at: Option<UnixMillis>,
+) -> u64 {
     let expiry = if expires_at.is_some() { EXPIRY_LENGTH } else { 0 };
-    align((HEADER_LENGTH + expiry + key + value) as u64)
+    align((HEADER_LENGTH + expiry + key_length + value_length) as u64)
 }
 
 /// Encodes `record` and appends it to `out`. The encoding is valid only at `offset` in the segment
@@ -301,15 +305,15 @@ fn u16_at(bytes: &[u8], at: usize) -> u16 {
     u16::from_le_bytes([bytes[at], bytes[at + 1]])
 }
 
-/// Reads a little-endian `u32` at offset `at`.
+/// Reads a little-endian `u32` at `offset`.
 #[inline]
-pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
+pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
+    u32::from_le_bytes([bytes[offset], bytes[offset + 1], bytes[offset + 2], bytes[offset + 3]])
 }
 
-/// Reads a little-endian `u64` at offset `at`.
-pub(crate) fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    u64::from(u32_at(bytes, at)) | u64::from(u32_at(bytes, at + 4)) << 32
+/// Reads a little-endian `u64` at `offset`.
+pub(crate) fn u64_at(bytes: &[u8], offset: usize) -> u64 {
+    u64::from(u32_at(bytes, offset)) | u64::from(u32_at(bytes, offset + 4)) << 32
 }
 
 impl Header {
@@ -418,9 +422,9 @@ impl Header {
     }
 
     /// Returns the offset up to which the segment was known to be synced when this record was
-    /// written at `offset`.
-    pub fn synced_offset(&self, offset: u64) -> u64 {
-        offset.saturating_sub(u64::from(self.unsynced) * 8)
+    /// written at `record_offset`.
+    pub fn synced_offset(&self, record_offset: u64) -> u64 {
+        record_offset.saturating_sub(u64::from(self.unsynced) * 8)
     }
 
     fn key_start(&self) -> usize {

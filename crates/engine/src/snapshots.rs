@@ -32,15 +32,15 @@ pub struct Limits {
 
 impl Limits {
     #[cfg(test)]
-    pub fn with_memory_limit(most_memory: u64) -> Limits {
+    pub fn with_memory_limit(max_bytes: u64) -> Limits {
         let zero = || AtomicU64::new(0);
-        Limits { newest: zero(), ended: zero(), memory: zero(), most_memory }
+        Limits { newest: zero(), ended: zero(), memory: zero(), most_memory: max_bytes }
     }
 
     /// Returns whether the snapshot with this number has been invalidated.
     #[inline]
-    pub fn is_invalidated(&self, number: u64) -> bool {
-        number <= self.ended.load(Ordering::SeqCst)
+    pub fn is_invalidated(&self, snapshot_number: u64) -> bool {
+        snapshot_number <= self.ended.load(Ordering::SeqCst)
     }
 
     fn end(&self, number: u64) {
@@ -118,8 +118,8 @@ impl Snapshots {
     }
 
     /// Unregisters a snapshot that is no longer in use.
-    pub fn end(&self, number: u64) {
-        self.state().begun.remove(&number);
+    pub fn end(&self, snapshot_number: u64) {
+        self.state().begun.remove(&snapshot_number);
     }
 
     /// Invalidates all snapshots. Called when the disk is full or the store is closing.

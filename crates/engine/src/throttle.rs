@@ -10,8 +10,8 @@ use crate::store::maintenance::signals::Signals;
 
 /// Number of bytes of background work between checks of the clock.
 const CHECK_INTERVAL_BYTES: u64 = 256 << 10;
-/// The minimum number of bytes that writers may append per byte of background work. It applies to
-/// work that frees little or no space, such as a checkpoint.
+/// The minimum number of bytes that writers may append per byte of background work. This minimum
+/// matters for work that frees little or no space, such as a checkpoint.
 const LEAST_CREDIT_RATE: f64 = 1.0 / 16.0;
 /// How often a throttled thread wakes up to check whether it should resume early.
 const SLEEP_SLICE: Duration = Duration::from_millis(20);
@@ -27,7 +27,8 @@ pub struct Throttle<'a> {
     started: Duration,
     spent: u64,
     unchecked: u64,
-    /// The factor applied to the delays of `cpu`. 0 disables them.
+    /// The multiplier for the delays requested by the CPU throttle (`cpu`). A value of 0 disables
+    /// those delays.
     yielding: f64,
     cpu: CpuThrottle,
     /// Number of bytes that writers may append for each byte of background work.
@@ -58,13 +59,14 @@ impl<'a> Throttle<'a> {
         }
     }
 
-    /// Enables the delays of [`CpuThrottle`], scaled by `yielding`. With a factor of 1.0, the work
-    /// yields fully to other threads.
-    pub fn with_cpu_yielding(self, yielding: f64) -> Throttle<'a> {
-        Throttle { yielding, ..self }
+    /// Makes the work pause as [`CpuThrottle`] suggests, with each pause multiplied by `factor`.
+    /// A factor of 1.0 applies the full pause.
+    pub fn with_cpu_yielding(self, factor: f64) -> Throttle<'a> {
+        Throttle { yielding: factor, ..self }
     }
 
-    /// Lets writers append `rate` bytes for each byte of work.
+    /// Sets the write credit that this work earns: writers may append `rate` bytes for each byte of
+    /// background work done.
     pub fn with_credit_rate(self, rate: f64) -> Throttle<'a> {
         Throttle { credit_rate: rate.max(LEAST_CREDIT_RATE), ..self }
     }

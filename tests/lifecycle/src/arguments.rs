@@ -1,4 +1,5 @@
-//! Expands the lines of scripts to commands. A word with `@` stands for long or many arguments.
+//! Expands script lines into commands. A word that starts with `@` is a placeholder for one long
+//! argument or for many arguments.
 //!
 //! | word | arguments |
 //! |---|---|
@@ -15,11 +16,11 @@
 use crate::client::{Client, CommandArgs, split_args};
 use crate::failure::{Result, fail_with};
 
-/// Expands a script line into commands. `model` is the port of the server used to create `DUMP`
-/// payloads.
-pub fn expand_script_line(line: &str, model: u16) -> Result<Vec<CommandArgs>> {
+/// Expands a script line into commands. `reference_port` is the port of the server used to create
+/// `DUMP` payloads.
+pub fn expand_script_line(line: &str, reference_port: u16) -> Result<Vec<CommandArgs>> {
     let command = |text: &str| {
-        let expanded = text.split_whitespace().map(|word| expand_word(word, model));
+        let expanded = text.split_whitespace().map(|word| expand_word(word, reference_port));
         Ok(expanded.collect::<Result<Vec<CommandArgs>>>()?.concat())
     };
     line.split(" ; ").map(command).collect()

@@ -221,8 +221,8 @@ fn read_keys(client: &mut Client, keys: &[&[u8]]) -> Result<Vec<(Vec<u8>, KeyCon
             "zset" => "ZCARD ?",
             _ => continue,
         };
-        // Skip the length of keys with short-lived fields, because Redis counts expired fields
-        // until it removes them.
+        // Do not compare the number of elements for keys with short-lived fields, because Redis
+        // counts expired fields until it removes them.
         if !key.windows(4).any(|it| it == b"soon") {
             let count = client.pipeline_checked(&[args_with_key(count, key)])?;
             entry.elements.push(format!("length {}", format_reply(&count[0])));
@@ -299,16 +299,16 @@ fn elements(kind: &str, value: &Value) -> Vec<String> {
 /// Describes a stream for comparison, omitting the state that Redis does not replicate either:
 /// timestamps, `entries-read`, and consumers that have read nothing.
 ///
-/// The consumer named `idle` is an exception, because the tests only create it explicitly, with
-/// `XGROUP CREATECONSUMER`.
+/// The consumer named `idle` is included even if it has read nothing, because the tests always
+/// create it explicitly, with `XGROUP CREATECONSUMER`.
 fn stream_elements(stream: &Value) -> Vec<String> {
     let mut lines: Vec<String> =
         stream.field("entries").elements().iter().map(format_reply).collect();
     for name in ["length", "last-generated-id", "max-deleted-entry-id", "entries-added"] {
         lines.push(format!("{name} {}", format_reply(stream.field(name))));
     }
-    // Fall back to the defaults, because only Redis reports these fields for a stream without
-    // producers.
+    // Use the default value if a field is missing. For a stream without idempotent producers, only
+    // Redis reports these fields.
     for (name, unused) in [("idmp-duration", 100), ("idmp-maxsize", 100), ("iids-tracked", 0)] {
         let number = if let Value::Integer(number) = stream.field(name) { *number } else { unused };
         lines.push(format!("{name} {number}"));

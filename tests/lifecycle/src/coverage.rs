@@ -88,8 +88,8 @@ impl Coverage {
         KINDS.into_iter().enumerate().map(line).collect()
     }
 
-    /// Formats a report that lists, for each event and setting, the covered, missing and impossible
-    /// pairs that start with it.
+    /// Formats a report of which pairs of events and settings are covered, missing or impossible.
+    /// The pairs are grouped by their first element.
     pub fn detailed_report(&self) -> String {
         let covered = &self.possible - &self.missing;
         let sets =

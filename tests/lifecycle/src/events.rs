@@ -40,9 +40,10 @@ pub struct Event {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum UnmodeledKeyPolicy {
     Kept,
-    /// Only the documents are kept, because the memory limit leaves no room for the filters.
+    /// Only the search documents are kept, because the memory limit leaves no room for the Bloom
+    /// filters.
     OnlyDocuments,
-    /// The filters are removed, and the eviction policy may remove documents.
+    /// The Bloom filters are removed, and the eviction policy may remove search documents.
     Evictable,
     /// The Bloom filters and search documents are both lost, because the data passes through a
     /// Redis server.
@@ -79,7 +80,8 @@ pub static EVENTS: &[Event] = &[
     event("corrupt-index-files", FILED, index_files::corrupt),
     event("put-back-index-files", FILED, index_files::restore_stale_files),
     event("fill-index-disk", FILED, index_files::fill_disk),
-    // This event requires backups to be off, because they would still contain the lost writes.
+    // This event requires backups to be disabled, because a backup would still contain the writes
+    // that the event discards.
     event(
         "lose-log-below-index",
         &["search-buffer=tiny", "topology=single", "backup-to=no"],
@@ -142,7 +144,8 @@ pub static EVENTS: &[Event] = &[
         .with(UnmodeledKeyPolicy::Lost)
         .not_in_fixed_seeds(),
     event("restore-invalid", &[], backups::reject_invalid_restore_payload).not_in_fixed_seeds(),
-    // Transactions above the limit follow the rules of Redis 8.8.
+    // This event needs Redis 8.8 as its model, because that is the version whose rules apply to
+    // transactions when `maxmemory` is exceeded.
     event(
         "consume-above-limit",
         &["maxmemory=none", "model=redis-8.8"],

@@ -26,19 +26,20 @@ pub fn is_unmodeled_key(key: &[u8]) -> bool {
 
 #[derive(Default)]
 pub struct BloomFilterChecker {
-    /// Number of items in each filter, which are the integers below this value. Zero means that the
-    /// filters do not exist.
+    /// Number of items in each Bloom filter. The items are the integers below this number. Zero
+    /// means that the filters do not exist.
     items: usize,
     /// The result of [`describe`] after the last addition.
     replies: Vec<String>,
 }
 
 impl BloomFilterChecker {
-    /// Adds items to the filters before a step, or removes the filters if they cannot survive it.
-    pub fn prepare(&mut self, site: &Endpoint, step: &Step) -> Result {
+    /// Prepares the test's Bloom filters for `step` by adding more items to them. If the step would
+    /// not preserve the filters, deletes them instead.
+    pub fn prepare(&mut self, endpoint: &Endpoint, step: &Step) -> Result {
         if step.unmodeled_key_policy() != UnmodeledKeyPolicy::Kept {
             if std::mem::take(self).items > 0 {
-                site.connect()?.pipeline_checked(&each("UNLINK ?"))?;
+                endpoint.connect()?.pipeline_checked(&each("UNLINK ?"))?;
             }
             return Ok(());
         }
@@ -46,7 +47,7 @@ impl BloomFilterChecker {
         let insertions = FILTERS.map(|(key, capacity)| {
             split_args(&format!("BF.INSERT {key} CAPACITY {capacity} ITEMS {items}"))
         });
-        let mut client = site.connect()?;
+        let mut client = endpoint.connect()?;
         client.pipeline_checked(&insertions)?;
         *self = BloomFilterChecker {
             items: self.items + ITEMS_OF_STEP,
@@ -55,12 +56,12 @@ impl BloomFilterChecker {
         Ok(())
     }
 
-    pub fn check(&self, site: &Endpoint) -> Result {
+    pub fn check(&self, endpoint: &Endpoint) -> Result {
         if self.items == 0 {
             return Ok(());
         }
         let searches = each(&format!("BF.MEXISTS ? {}", numbers(0..self.items)));
-        let found = retry("the filters", || site.connect()?.pipeline_checked(&searches))?;
+        let found = retry("the filters", || endpoint.connect()?.pipeline_checked(&searches))?;
         for ((key, _), found) in FILTERS.iter().zip(found) {
             let missing =
                 self.items - found.elements().iter().filter(|it| format_reply(it) == "1").count();
@@ -68,7 +69,7 @@ impl BloomFilterChecker {
                 return fail_with(format!("{key} lacks {missing} of {} items", self.items));
             }
         }
-        let replies = retry("the filters", || describe(&mut site.connect()?))?;
+        let replies = retry("the filters", || describe(&mut endpoint.connect()?))?;
         match self.replies.iter().zip(replies).find(|(wanted, found)| *wanted != found) {
             Some((wanted, found)) => fail_with(format!("filters: wanted {wanted}, found {found}")),
             None => Ok(()),

@@ -68,8 +68,8 @@ impl<'a> Generator<'a> {
         let rows: Vec<Row> = rows().filter(|row| row.condition.is_none_or(holds)).collect();
         let of_modules =
             rows.iter().filter(|row| row.condition.is_some_and(modules::is_module_condition));
-        // Add a module's command family once for each of its commands, so that it is picked often.
-        // A run with modules is mainly meant to test their data types.
+        // List each module's data type once per command that it has, so that it is picked more
+        // often. The main purpose of a run with modules is to test their data types.
         let mut families: Vec<_> =
             TYPES.into_iter().chain(of_modules.map(|row| row.family)).collect();
         families.extend(rows.iter().map(|row| row.family).find(|family| *family == "producer"));
@@ -146,8 +146,8 @@ impl<'a> Generator<'a> {
         let tag = self.tag;
         lines.push("SELECT 0".into());
         lines.push(self.fill(&format!("RESTORE large 0 {family}-dump REPLACE")));
-        // A filler of random size varies the point during the copy at which the write batch fills
-        // up.
+        // Write a filler set of random size first, so that the write batch fills up at a different
+        // point of the `COPY` each time.
         let count = self.random.usize(1000..8000);
         lines.push(format!("DEL {tag}filler ; SADD {tag}filler @members:0:{count}"));
         let change = match family {

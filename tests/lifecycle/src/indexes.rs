@@ -1,13 +1,13 @@
-//! Checks the site's search indexes by comparing their results with a brute-force scan of the model
-//! after each event.
+//! Checks the search indexes of the deployment under test. After each event, their results are
+//! compared with a brute-force scan of the model (the reference server).
 //!
 //! The model has no search support, but it stores the index definitions as function libraries,
 //! which is how an RDB file represents them. The definitions must therefore survive every event,
-//! even one in which the data comes back from a Redis, and are recreated only after a flush. Before
-//! each step, one index is created, altered or dropped.
+//! even one that reloads the data from a Redis server. They are recreated only after a flush.
+//! Before each step, one index is created, altered or dropped.
 //!
-//! Without the JSON module the model cannot store JSON, so the site gets a few documents of its
-//! own, just as it gets [filters](crate::filters).
+//! Without the JSON module the model cannot store JSON, so a few JSON documents are written only to
+//! the deployment under test. The same is done for Bloom [filters](crate::filters).
 
 use std::collections::BTreeMap;
 
@@ -25,8 +25,8 @@ const DEFINITIONS: [&str; 3] = [
     "FT._CREATEIFNX json ON JSON SCHEMA $.id AS id NUMERIC",
     "FT._ALIASADDIFNX documents json",
 ];
-/// A cycle of changes to one index. Each entry gives the command, the index names and aliases that
-/// exist afterwards, and whether `count` is then indexed.
+/// A cycle of changes to one index. Each entry consists of a command, the index names and aliases
+/// that exist after that command, and whether the field `count` is indexed at that point.
 const CHANGES: [(&str, &[&str], Count); 6] = [
     ("FT._CREATEIFNX changing SCHEMA m1 TAG", &["changing"], Count::Absent),
     ("FT._ALTERIFNX changing SCHEMA ADD count NUMERIC", &["changing"], Count::Indexed),
@@ -79,15 +79,16 @@ struct Hash {
     tags: Vec<u8>,
     text: Vec<u8>,
     count: Option<f64>,
-    /// The value of the hash field to which the `soon` command family gives a short TTL.
+    /// The value of the hash field that is given a short TTL by the `soon` group of test commands.
     expiring: Option<f64>,
     /// The squared distance between the hash's vector and [`CENTER`].
     distance: Option<i64>,
 }
 
 impl IndexChecker {
-    /// Applies the next index change, and updates the JSON documents that the reference server does
-    /// not hold. If those documents cannot survive `step`, they are removed instead.
+    /// Applies the next change to the search indexes, and updates the JSON documents that exist
+    /// only on the server under test. If `step` would lose those documents, they are removed
+    /// instead.
     pub fn prepare(&mut self, world: &TestEnvironment<'_>, step: &Step) -> Result {
         let change = CHANGES[self.changes % CHANGES.len()].0;
         define(world, &change.split(" ; ").collect::<Vec<_>>())?;
@@ -101,8 +102,8 @@ impl IndexChecker {
                 commands.extend(self.own_documents.remove(key).map(|_| removal));
             } else {
                 self.own_documents.insert(key.to_owned(), id as f64);
-                // Depending on its size, the document stays a single record, is split by the
-                // following update, or is split immediately.
+                // The three sizes cover a document that stays in a single record, one that the
+                // following update splits into several records, and one that is split immediately.
                 let document = crate::arguments::generate_document([0, 100, 600][id % 3]);
                 commands.push(split_args(&format!("JSON.SET {key} $ {document}")));
                 commands.push(split_args(&format!("JSON.SET {key} $.id {id}")));
@@ -213,8 +214,8 @@ fn define(world: &TestEnvironment<'_>, changes: &[&str]) -> Result {
     model.pipeline_checked(&commands).map(drop)
 }
 
-/// Returns the source of the function library that encodes one definition from `FT._DUMP`. The
-/// test's definitions need no escaping.
+/// Converts one index definition from `FT._DUMP` into the source code of a function library that
+/// represents it. The definitions in this test contain nothing that needs escaping.
 fn library_of(definition: &Value) -> Option<String> {
     let words = definition.elements().iter().filter_map(Value::bytes);
     let words: Vec<_> = words.map(String::from_utf8_lossy).collect();
@@ -269,8 +270,8 @@ fn searches(hashes: &[Hash], documents: &Documents) -> Vec<(CommandArgs, Vec<Str
     ]
 }
 
-/// Returns whether the comma-separated `list` contains `word`. `commands.txt` uses commas in both
-/// tag and text fields.
+/// Returns whether the comma-separated `list` contains `word`. This works for both tag and text
+/// fields, because `commands.txt` uses commas as separators in both.
 fn has(list: &[u8], word: &[u8]) -> bool {
     list.split(|byte| *byte == b',').any(|it| it == word)
 }

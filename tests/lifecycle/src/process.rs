@@ -67,8 +67,8 @@ impl Server {
         command.arg(self.dir.with_extension("conf")).args(&self.arguments);
         command.envs(self.environment.iter().cloned());
         self.process = Some(Process::spawn(&mut command, &self.log)?);
-        // Allow an exit for now, because an event may expect the server to refuse to start.
-        // `check_startup_error` reports that case.
+        // Allow the process to exit during startup, because some test events expect the server to
+        // refuse to start. `check_startup_error` reports such an exit.
         self.allow_exit();
         Ok(())
     }

@@ -172,7 +172,7 @@ pub fn check_command_table(programs: &BinaryDirs) -> Result {
 }
 
 fn reduce(mut script: Script, mut fails: impl FnMut(&Script) -> bool) -> Script {
-    // Remove steps first, because each one removed speeds up all later attempts.
+    // Start by removing steps, because a shorter script makes all later shrinking attempts faster.
     if let Some(last) = script.steps.pop() {
         let earlier = shrink_by_removal(script.steps.clone(), |steps| {
             fails(&Script {

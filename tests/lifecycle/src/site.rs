@@ -140,8 +140,9 @@ impl DeploymentUnderTest {
         if !self.configuration.satisfies("topology=sharded") {
             return Ok(());
         }
-        // Wait for leadership to spread, because the first node initially leads all shards. On a
-        // single host, a growing cluster starts with two shards.
+        // Wait until the shards have different leaders, because the first node initially leads all
+        // of them. If the shard count is not fixed, a cluster on a single host starts with two
+        // shards.
         let wanted =
             if self.configuration.satisfies("shards=fixed") { self.nodes.len() } else { 2 };
         eventually("a leader for each shard", || {
@@ -235,10 +236,10 @@ impl DeploymentUnderTest {
         (0..self.nodes.len()).try_for_each(|at| self.connect_to_node(at)?.call(line).map(drop))
     }
 
-    /// Opens a connection that is served by the node at index `at` instead of being forwarded to
-    /// the leader.
-    pub fn connect_to_node(&self, at: usize) -> Result<Client> {
-        let mut client = Client::connect(self.nodes[at].port)?;
+    /// Opens a connection that is served by the node at index `node_index` instead of being
+    /// forwarded to the leader.
+    pub fn connect_to_node(&self, node_index: usize) -> Result<Client> {
+        let mut client = Client::connect(self.nodes[node_index].port)?;
         if self.configuration.satisfies("topology=replicated") {
             client.call("READONLY")?;
         }

@@ -98,8 +98,7 @@ impl<'a> TestEnvironment<'a> {
     /// Runs the `aryavarth` command-line tool, which must succeed, and returns its output.
     pub fn run_cli(&self, arguments: &[&str]) -> Result<String> {
         process::run(&self.programs.ours.join("aryavarth"), arguments).map_err(|failure| {
-            // An unplanned election can make the command fail, which only counts as a transient
-            // failure.
+            // An unplanned election can make the command fail. Treat such a failure as transient.
             let may_elect = self.configuration.satisfies("topology!=single");
             let is_passing = may_elect && failure.to_string().contains("try again");
             if is_passing { failure.into_transient() } else { failure }
@@ -199,10 +198,11 @@ impl<'a> TestEnvironment<'a> {
     }
 
     /// Checks that `endpoint` contains the same data as the model.
-    pub fn compare_with_model(&mut self, name: &str, endpoint: &Endpoint) -> Result {
+    pub fn compare_with_model(&mut self, description: &str, endpoint: &Endpoint) -> Result {
         let wanted = self.expected_contents()?;
-        let found = DatasetContents::read(endpoint, &wanted).map_err(|it| it.with_context(name))?;
-        self.ensure_equal(name, &wanted, &found)
+        let found =
+            DatasetContents::read(endpoint, &wanted).map_err(|it| it.with_context(description))?;
+        self.ensure_equal(description, &wanted, &found)
     }
 
     pub fn ensure_equal(
@@ -217,9 +217,9 @@ impl<'a> TestEnvironment<'a> {
 
     /// Compares the deployment under test with the reference server after an event.
     ///
-    /// New expiration times may differ slightly, because the two ran each command at different
-    /// times. They are then copied to the reference server, so that later events must preserve them
-    /// to the millisecond.
+    /// New expiration times may differ slightly, because the two sides ran each command at
+    /// different times. After the comparison, the deployment's expiration times are copied to the
+    /// reference server, so that later events must preserve them to the millisecond.
     pub fn check(&mut self) -> Result {
         aryavarth_testkit::check_processes();
         let wanted = self.expected_contents()?;

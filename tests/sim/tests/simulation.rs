@@ -39,7 +39,7 @@ fn a_seed_gives_the_same_events_each_time() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn further_seeds_give_the_same_events_each_time() {
-    // In seed 4, clients use collections.
+    // The range includes seed 4, with which the clients use collections.
     let traces: Vec<u64> = (1..5).map(repeat).collect();
     assert_ne!(traces[0], traces[3]);
 }
@@ -95,7 +95,7 @@ fn bound(bug: PlantedBug) -> u64 {
         PlantedBug::ClockNotCompared | PlantedBug::SplitNotBarred | PlantedBug::StaleOverlay => 100,
         // Only every eighth seed includes a long node outage.
         PlantedBug::CopiesNotCounted => 200,
-        // Followers are slow only in every fourth seed.
+        // This bug needs slow followers, which only every fourth seed simulates.
         PlantedBug::BacklogNotReported => 64,
         PlantedBug::TruncationForgotten => 450,
         // Random seeds rarely trigger this bug, so `golden/leases.rs` scripts the scenario instead.

@@ -85,13 +85,14 @@ impl Connection {
         self.input.get_mut().write_all(bytes)
     }
 
-    /// Sends encoded requests while concurrently reading `replies` replies, because both may exceed
-    /// the socket buffers.
-    pub fn send_and_receive(&mut self, requests: &[u8], replies: usize) -> Vec<Reply> {
+    /// Sends encoded requests and reads the given number of replies. Sending and reading happen
+    /// concurrently, because both the requests and the replies may be too large for the socket
+    /// buffers.
+    pub fn send_and_receive(&mut self, requests: &[u8], reply_count: usize) -> Vec<Reply> {
         let mut writer = self.input.get_ref().try_clone().unwrap();
         std::thread::scope(|scope| {
             scope.spawn(move || writer.write_all(requests).unwrap());
-            (0..replies).map(|_| self.read_reply().unwrap()).collect()
+            (0..reply_count).map(|_| self.read_reply().unwrap()).collect()
         })
     }
 
@@ -106,19 +107,20 @@ impl Connection {
         self.read_reply().unwrap_or_else(|error| end(&error))
     }
 
-    /// Reads raw bytes until the connection has been idle for `pause` or is closed. The wait for
-    /// the first byte is twice as long.
+    /// Reads raw bytes until the connection has been idle for `idle_timeout` or is closed. The wait
+    /// for the first byte is twice as long.
     ///
     /// Returns the bytes, together with [`Reply::Silence`] if the connection went idle or
     /// [`Reply::Closed`] if it was closed.
-    pub fn read_until_idle(&mut self, pause: Duration) -> (Vec<u8>, Reply) {
+    pub fn read_until_idle(&mut self, idle_timeout: Duration) -> (Vec<u8>, Reply) {
         let usual = self.input.get_ref().read_timeout().unwrap();
         let mut bytes = Vec::new();
-        let read =
-            [(2 * pause, 1), (pause, u64::MAX)].into_iter().try_for_each(|(timeout, most)| {
+        let read = [(2 * idle_timeout, 1), (idle_timeout, u64::MAX)].into_iter().try_for_each(
+            |(timeout, most)| {
                 self.input.get_ref().set_read_timeout(Some(timeout))?;
                 (&mut self.input).take(most).read_to_end(&mut bytes).map(drop)
-            });
+            },
+        );
         self.input.get_ref().set_read_timeout(usual).unwrap();
         (bytes, read.map_or_else(|error| end(&error), |()| Reply::Closed))
     }

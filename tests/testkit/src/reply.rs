@@ -69,8 +69,8 @@ pub fn take_reply(bytes: &mut Vec<u8>) -> Option<Reply> {
 
 /// Reads one reply. Fails on an I/O error or if the input ends early, and panics if the reply is
 /// malformed.
-pub(crate) fn parse(rest: &mut impl BufRead) -> io::Result<Reply> {
-    let line = line(rest)?;
+pub(crate) fn parse(reader: &mut impl BufRead) -> io::Result<Reply> {
+    let line = line(reader)?;
     let text = line.get(1..).unwrap_or_else(|| panic!("no reply: {line:?}"));
     let number = || text.parse::<i64>().unwrap_or_else(|_| panic!("no number: {line:?}"));
     Ok(match &line[..1] {
@@ -78,15 +78,15 @@ pub(crate) fn parse(rest: &mut impl BufRead) -> io::Result<Reply> {
         "-" => Reply::Error(text.to_owned()),
         ":" => Reply::Integer(number()),
         "$" | "*" if number() < 0 => Reply::Null,
-        "$" => Reply::Bulk(bulk(rest, number())?),
-        "=" => Reply::Verbatim(String::from_utf8_lossy(&bulk(rest, number())?).into_owned()),
+        "$" => Reply::Bulk(bulk(reader, number())?),
+        "=" => Reply::Verbatim(String::from_utf8_lossy(&bulk(reader, number())?).into_owned()),
         "_" => Reply::Null,
         "," => Reply::Double(text.to_owned()),
         "#" => Reply::Boolean(text == "t"),
-        "*" => Reply::Array(several(rest, number())?),
-        "~" => Reply::Set(several(rest, number())?),
-        "%" => Reply::Map(several(rest, 2 * number())?),
-        ">" => Reply::Push(several(rest, number())?),
+        "*" => Reply::Array(several(reader, number())?),
+        "~" => Reply::Set(several(reader, number())?),
+        "%" => Reply::Map(several(reader, 2 * number())?),
+        ">" => Reply::Push(several(reader, number())?),
         _ => panic!("no reply: {line:?}"),
     })
 }

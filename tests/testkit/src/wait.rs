@@ -32,8 +32,8 @@ pub fn wait_for_value<T>(what: &str, find: impl FnMut() -> Option<T>) -> T {
     found
 }
 
-/// Waits until a condition holds. Panics with `what` after [`TIMEOUT`].
+/// Waits until a condition holds. Panics with `description` after [`TIMEOUT`].
 #[track_caller]
-pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    wait_for_value(what, || holds().then_some(()));
+pub fn eventually(description: &str, mut condition: impl FnMut() -> bool) {
+    wait_for_value(description, || condition().then_some(()));
 }

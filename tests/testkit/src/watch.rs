@@ -84,8 +84,8 @@ impl MonitoredProcess {
     pub fn kill(&mut self) {
         if self.child.try_wait().unwrap().is_none() {
             self.child.kill().unwrap();
-            // Only excuse the exit if our signal caused it. A process that was already exiting has
-            // a different status.
+            // Treat the exit as expected only if our signal caused it. A process that was already
+            // exiting reports a different exit status.
             self.may_exit |= self.child.wait().unwrap().signal() == Some(Signal::KILL.as_raw());
         }
         self.poll_exit_status();
@@ -130,11 +130,12 @@ pub fn exit_on_panic_if(is_server: fn() -> bool) {
 }
 
 /// Verifies that a test harness has called [`exit_on_panic_if`]. The calling test, named `test`, is
-/// run again in a child process, where `plant` must make a node panic with the message `planted`.
-pub fn assert_panic_exits_process(test: &str, plant: impl FnOnce()) {
+/// run again in a child process, where `trigger_panic` must make a node panic with the message
+/// `planted`.
+pub fn assert_panic_exits_process(test: &str, trigger_panic: impl FnOnce()) {
     const CHILD: &str = "TEST_PLANTS_PANIC";
     if std::env::var_os(CHILD).is_some() {
-        return plant();
+        return trigger_panic();
     }
     let program = std::env::current_exe().unwrap();
     let child = Command::new(program).arg(test).env(CHILD, "1").output().unwrap();

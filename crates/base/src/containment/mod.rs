@@ -1,5 +1,5 @@
-//! Turns a panic that occurs while computing on a client's input into an error. Any other panic
-//! terminates the process.
+//! Converts a panic into an error if it occurs while a client's input is being processed. Any other
+//! panic terminates the process.
 //!
 //! A panic may leave shared state inconsistent, so exiting is normally the only safe response.
 //! However, a bug in a single command or query would then let one request take down the server.
@@ -35,8 +35,9 @@ pub use self::reports::{PanicReport, contained_panic_count};
 #[error("ERR internal error: the request met a bug, and was undone; see the server's log")]
 pub struct Panicked;
 
-/// Source paths of the code whose state is shared by all clients. A panic there is always fatal, so
-/// its simple getters can be called without [`without_panic_containment`].
+/// Source paths of the code whose state is shared by all clients. A panic in this code is always
+/// fatal, so calls to its simple getters do not need to be wrapped in
+/// [`without_panic_containment`].
 const STORE: &[&str] = &[
     "crates/engine/",
     "crates/redis/write-path/",
@@ -115,9 +116,9 @@ pub fn without_panic_containment<R>(call: impl FnOnce() -> R) -> R {
     read_without_containment(|_| call())
 }
 
-/// Runs `read` with panic containment disabled, like [`without_panic_containment`]. If `read` passes a
-/// record to a callback, it can use its `SavedContainmentState` argument to enable containment again
-/// for that callback.
+/// Runs `read` with panic containment disabled, like [`without_panic_containment`]. If `read`
+/// passes a record to a callback, it can use its `SavedContainmentState` argument to enable
+/// containment again for that callback.
 #[inline(always)]
 pub fn read_without_containment<R>(read: impl FnOnce(SavedContainmentState) -> R) -> R {
     // If the read panics, the state stays `Fatal`, which tells `contain_panic` not to swallow the
@@ -137,25 +138,25 @@ pub fn read_without_containment<R>(read: impl FnOnce(SavedContainmentState) -> R
 pub struct SavedContainmentState(State);
 
 impl SavedContainmentState {
-    /// Runs `part` in the saved containment state. A contained panic in `part` unwinds through the
+    /// Runs `work` in the saved containment state. A contained panic in `work` unwinds through the
     /// enclosing read.
     #[inline(always)]
-    pub fn run_with_saved_state<R>(self, part: impl FnOnce() -> R) -> R {
+    pub fn run_with_saved_state<R>(self, work: impl FnOnce() -> R) -> R {
         enter(self.0);
-        let result = part();
+        let result = work();
         enter(State::Fatal);
         result
     }
 }
 
-/// Records a panic at the source location `place`, on behalf of the panic hook. Returns whether to
+/// Records a panic at `source_location`, on behalf of the panic hook. Returns whether to
 /// log it, or `None` if the panic is not contained and the process must exit.
-pub fn record_panic(place: &str) -> Option<PanicReport> {
+pub fn record_panic(source_location: &str) -> Option<PanicReport> {
     match STATE.get() {
         State::Fatal => None,
-        _ if STORE.iter().any(|directory| place.contains(directory)) => None,
+        _ if STORE.iter().any(|directory| source_location.contains(directory)) => None,
         State::Contained => {
-            let report = reports::count_panic_at(place);
+            let report = reports::count_panic_at(source_location);
             enter(if report == PanicReport::Skipped {
                 State::FailedSilently
             } else {

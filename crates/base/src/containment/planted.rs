@@ -1,10 +1,10 @@
 //! Injects panics for tests. Shipped builds omit this module, because it requires the `simulation`
 //! feature.
 //!
-//! The environment variable `PLANTED_CONTAINED_PANICS` names a file of prefixes, one per line.
-//! Contained work panics just before it completes if its subject starts with one of them. A
-//! command's subject is its name, and the line `uncontained` matches every call back into the
-//! server.
+//! The environment variable `PLANTED_CONTAINED_PANICS` names a file of prefixes, one per line. Work
+//! that runs with panic containment is labelled with a subject, which for a command is its name. If
+//! the subject starts with one of the prefixes, the work panics just before it completes. The line
+//! `uncontained` matches every callback into the server.
 
 use std::fmt::Display;
 use std::path::PathBuf;

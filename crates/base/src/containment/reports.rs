@@ -23,9 +23,10 @@ pub enum PanicReport {
     Skipped,
 }
 
-pub(crate) fn count_panic_at(place: &str) -> PanicReport {
+pub(crate) fn count_panic_at(source_location: &str) -> PanicReport {
     let mut counts = COUNTS.lock().unwrap_or_else(PoisonError::into_inner);
-    let times = *counts.entry(place.to_owned()).and_modify(|times| *times += 1).or_insert(1);
+    let times =
+        *counts.entry(source_location.to_owned()).and_modify(|times| *times += 1).or_insert(1);
     match times <= ALWAYS_LOGGED || times.is_power_of_two() {
         true => PanicReport::Logged { times },
         false => PanicReport::Skipped,

@@ -35,9 +35,9 @@ impl HeapMeter {
         BALANCE.get().wrapping_sub(self.start)
     }
 
-    /// Returns the [`net_allocated_bytes`](HeapMeter::net_allocated_bytes) in bytes, resetting the meter to zero if the
-    /// growth is negative. Freeing memory that was allocated earlier or by another thread therefore
-    /// does not offset later allocations.
+    /// Returns [`net_allocated_bytes`](HeapMeter::net_allocated_bytes). If that value is negative,
+    /// this resets the meter and returns 0. As a result, freeing memory that was allocated earlier
+    /// or by another thread does not hide later allocations.
     #[inline(always)]
     pub fn used_bytes(&mut self) -> usize {
         let growth = self.net_allocated_bytes();
@@ -49,8 +49,8 @@ impl HeapMeter {
     }
 }
 
-/// Runs `work` and returns its result together with the heap [growth](HeapMeter::net_allocated_bytes) it caused,
-/// in bytes.
+/// Runs `work` and returns its result together with the heap
+/// [growth](HeapMeter::net_allocated_bytes) it caused, in bytes.
 #[inline]
 pub fn measure_heap_growth<R>(work: impl FnOnce() -> R) -> (R, isize) {
     let meter = HeapMeter::start();
@@ -85,8 +85,8 @@ impl UnmeteredGuard {
         UnmeteredGuard { meter: HeapMeter::start(), excepted: Cell::new(0) }
     }
 
-    /// Runs `work` with the exemption suspended, so that its allocations are counted. Meters report
-    /// exact values while `work` runs.
+    /// Runs `work` with this guard suspended, so that the allocations of `work` are counted. Heap
+    /// meters report exact values while `work` runs.
     #[inline]
     pub fn run_metered<R>(&self, work: impl FnOnce() -> R) -> R {
         self.forget();

@@ -49,13 +49,14 @@ pub struct ExpiringCertificate {
 }
 
 impl ExpiringCertificate {
-    /// Returns whether new connections fail because of this certificate. An expired authority does
-    /// not prevent them, because the dates of a trust anchor are not checked.
+    /// Returns whether new connections fail because of this certificate. An expired CA certificate
+    /// does not prevent connections, because the validity dates of a trust anchor are not checked.
     pub fn prevents_connections(&self) -> bool {
         self.has_expired && matches!(self.file, CertificateFile::Server | CertificateFile::Peer)
     }
 
-    /// Describes the certificate and its remedy for an operator.
+    /// Converts the certificate's expiry into a health problem that tells the operator how to fix
+    /// it.
     pub fn to_problem(&self) -> HealthProblem {
         let setting = self.file.setting_name();
         let expires = UNIX_EPOCH + Duration::from_secs(self.expires.min(LAST_DATE));

@@ -72,17 +72,18 @@ impl ClusterHandle {
         }
     }
 
-    /// Returns whether this node is a voter of a shard whose leader it cannot reach, although other
-    /// nodes might.
+    /// Returns whether this node is a voter of a shard but cannot reach the shard's leader. Other
+    /// nodes may still be able to reach that leader.
     pub fn is_partitioned_from_leader(&self, group: &Group) -> bool {
         let view = self.views.latest_view();
         let replicas = view.topology.as_ref().and_then(|it| it.replicas(group.shard()));
-        // Exclude replicas that are being removed, because they also stop receiving heartbeats.
+        // A replica that is being removed stops receiving heartbeats even without a partition, so
+        // it never counts as partitioned.
         let stays = replicas.is_some_and(|it| {
             it.voters.contains(&group.node()) && it.target_voters().contains(&group.node())
         });
-        // Check the other direction too, because a firewall may block only this node's outgoing
-        // connections.
+        // Also check whether the leader has stopped hearing from this node, because a firewall may
+        // block only this node's outgoing connections.
         let is_missed = |member: &Arc<Member>| {
             let leader = member.leader_of(group.shard());
             leader.is_some_and(|leader| member.is_reported_missing_by(leader))
@@ -105,8 +106,8 @@ impl ClusterHandle {
         let Some(member) = self.member() else { return false };
         let view = self.views.latest_view();
         let is_behind = |node: NodeId| view.summary.behind.contains(&node.0);
-        // Check the Raft groups first, because on a congested link their heartbeats may get through
-        // when the cluster status does not.
+        // Check the Raft groups before the cluster status. On a congested link, Raft heartbeats may
+        // still arrive while updates of the cluster status do not.
         let has_fit_leader = |group: &Group| {
             let leadership = group.watch_leadership();
             let leadership = leadership.borrow();
@@ -117,8 +118,8 @@ impl ClusterHandle {
             return true;
         }
         let mut reachable = view.nodes.iter().filter(|(_, it)| **it == Reachability::Reachable);
-        // Ignore the cluster status right after startup. It may be stale, and the node checks its
-        // own replicas during that time.
+        // Ignore the cluster status right after startup, because it may be stale. During that time,
+        // the node relies on checking its own replicas directly.
         member.uptime() > self.timing.scale(FAILURE_TIMEOUT)
             && is_behind(member.id())
             && reachable.any(|(node, _)| !is_behind(*node))
@@ -164,14 +165,14 @@ impl ClusterHandle {
         })
     }
 
-    /// Returns a future that completes when corrupt records have been repaired or `limit` has
+    /// Returns a future that completes when corrupt records have been repaired or `timeout` has
     /// passed. Returns `None` if there are no other nodes to repair from.
-    pub fn wait_for_next_repair(&self, limit: Duration) -> Option<BoxedFuture<()>> {
+    pub fn wait_for_next_repair(&self, timeout: Duration) -> Option<BoxedFuture<()>> {
         self.views.latest_view().topology.as_ref().filter(|it| it.nodes().len() > 1)?;
         let member = Arc::clone(self.member()?);
         // Spawn a task so that the result can be awaited from any thread.
         let task = crate::tasks::spawn_on(&self.runtime, async move {
-            let _ = tokio::time::timeout(limit, member.await_repair()).await;
+            let _ = tokio::time::timeout(timeout, member.await_repair()).await;
         });
         Some(Box::pin(async move { drop(task.await) }))
     }

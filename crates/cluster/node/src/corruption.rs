@@ -170,7 +170,8 @@ impl RepairCoordinator {
         self.noted.notify_one();
     }
 
-    /// Starts a repair and waits until some repair has rewritten records.
+    /// Starts a repair and waits until records have been rewritten, whether by this repair or by
+    /// another one.
     pub(crate) async fn await_rewrite(&self) {
         let rewritten = self.rewritten.notified();
         self.repair_now();

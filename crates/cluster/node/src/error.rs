@@ -109,8 +109,8 @@ pub enum NodeError {
 
 impl NodeError {
     /// Returns the error for a node that was started in a different mode from its cluster.
-    pub(crate) fn mode_mismatch(of_cluster: Mode) -> NodeError {
-        let why = match of_cluster {
+    pub(crate) fn mode_mismatch(cluster_mode: Mode) -> NodeError {
+        let why = match cluster_mode {
             Mode::Sharded => {
                 "the cluster is sharded: start this node with --cluster, not --replicated"
             }
@@ -121,7 +121,8 @@ impl NodeError {
         NodeError::Refused(why.to_owned())
     }
 
-    /// Returns the error for a store that needs to be replaced when the settings do not allow that.
+    /// Returns the error to report when a corrupt store must be replaced but the settings do not
+    /// allow replacing it.
     pub(crate) fn replacement_required(directory: &Path) -> NodeError {
         NodeError::NotNow {
             directory: directory.to_owned(),
@@ -140,8 +141,8 @@ impl NodeError {
         }
     }
 
-    /// Returns whether the cluster or the state of the directory forbids this startup, so that the
-    /// operator must start the node differently.
+    /// Returns whether startup was rejected by the cluster or because of the state of the data
+    /// directory. In that case, the operator must start the node differently.
     pub fn is_startup_rejection(&self) -> bool {
         use aryavarth_replication::Error;
         use aryavarth_topology::Error::{ReleaseTooNew, ReleaseTooOld};

@@ -68,9 +68,9 @@ fn write(data_dir: &DataDir, cluster: ClusterId, nodes: BTreeSet<u64>) -> Result
     Ok(())
 }
 
-/// Persists that this node is excluded and returns the error that shuts it down. This is necessary
-/// because a service manager will restart the process, which must not serve clients if it is
-/// partitioned again.
+/// Records on disk that this node is excluded from the cluster, and returns the error that shuts
+/// the node down. The record is needed because a service manager will restart the process, and the
+/// restarted node must not serve clients even if it is partitioned again.
 pub(crate) fn record_own_exclusion(
     data_dir: &DataDir,
     cluster: ClusterId,
@@ -86,16 +86,21 @@ pub(crate) fn record_own_exclusion(
     NodeError::Refused(exclusion_message(node))
 }
 
-/// Returns whether `node` must shut down, given its own `topology` and the set `theirs` that
-/// another node has excluded.
-pub(crate) fn must_shut_down(node: NodeId, topology: &Topology, theirs: &BTreeSet<u64>) -> bool {
+/// Returns whether `node` must shut down after learning which nodes a peer has excluded from the
+/// cluster. `excluded_by_peer` is the peer's set of excluded nodes, and `topology` is the topology
+/// known to `node`.
+pub(crate) fn must_shut_down(
+    node: NodeId,
+    topology: &Topology,
+    excluded_by_peer: &BTreeSet<u64>,
+) -> bool {
     let own = raw_node_ids(&excluded_nodes(topology));
-    if own.is_subset(theirs) || own.is_superset(theirs) {
-        return theirs.contains(&node.0);
+    if own.is_subset(excluded_by_peer) || own.is_superset(excluded_by_peer) {
+        return excluded_by_peer.contains(&node.0);
     }
     // Both sides of a partition were recovered independently. The side that excluded fewer nodes
     // keeps running.
-    (theirs.len(), theirs) < (own.len(), &own)
+    (excluded_by_peer.len(), excluded_by_peer) < (own.len(), &own)
 }
 
 pub(crate) fn raw_node_ids(nodes: &NodeSet) -> BTreeSet<u64> {
@@ -120,7 +125,7 @@ pub(crate) fn next_node_id(topology: &Topology) -> NodeId {
     topology.next_node_id().max(NodeId(free))
 }
 
-/// Returns the topology changes that record this node's exclusions in the topology.
+/// Returns the changes needed to record in the topology which peers this node has excluded.
 pub(crate) fn exclusion_changes(node: &Node, topology: &Topology) -> Vec<TopologyChange> {
     let excluded = &node.peer_registry().excluded_nodes() | &excluded_nodes(topology);
     let set = |name: &str, value| TopologyChange::SetSetting {
@@ -128,8 +133,8 @@ pub(crate) fn exclusion_changes(node: &Node, topology: &Topology) -> Vec<Topolog
         value: Some(value),
     };
     let ids: Vec<String> = excluded.iter().map(NodeId::to_string).collect();
-    // Start a new backup history, because the old backups may contain writes that the survivors
-    // lack and must be preserved.
+    // Start a new backup history, so that the old backups are preserved. They may contain writes
+    // that the surviving nodes lack.
     let history = format!("{:016x}", digest((topology.cluster_id().0, &ids)));
     let mut changes = vec![set(SETTING, ids.join(" ")), set(BACKUP_HISTORY_SETTING, history)];
     let mut addresses = excluded_addresses(topology);

@@ -45,7 +45,7 @@ pub trait Host: Send + Sync + 'static {
     /// Returns the current values of the settings that can change at runtime.
     fn policy(&self) -> ClusterPolicy;
 
-    /// Returns whether unauthenticated clients are denied any permission.
+    /// Returns whether unauthenticated clients have anything less than full access.
     fn restricts_clients(&self) -> bool;
 
     /// Applies the cluster-wide settings and users from `topology`, which may be older than one

@@ -5,8 +5,9 @@ use std::time::Duration;
 use aryavarth_replication::{IdlePeriod, Node};
 use tokio::time::Instant;
 
-/// How long a scan of all groups stays valid, per group. This keeps the CPU cost constant as the
-/// number of groups grows, while a node with few groups never skips a scan.
+/// The result of scanning all Raft groups stays valid for this duration multiplied by the number of
+/// groups. This keeps the CPU cost of scanning constant as the number of groups grows. With only a
+/// few groups, the result expires so soon that no scan is skipped.
 const PAUSE_PER_GROUP: Duration = Duration::from_millis(20);
 
 /// Records when all groups were last scanned, and the inputs on which the result depended.
@@ -22,8 +23,8 @@ impl<T: PartialEq> GroupScan<T> {
 
     /// Returns whether the previous scan is still valid for these inputs and this number of groups,
     /// so that a new one can be skipped.
-    pub fn is_still_valid(&self, inputs: &T, groups: usize) -> bool {
-        self.at.elapsed() < PAUSE_PER_GROUP * groups as u32 && self.inputs == *inputs
+    pub fn is_still_valid(&self, inputs: &T, group_count: usize) -> bool {
+        self.at.elapsed() < PAUSE_PER_GROUP * group_count as u32 && self.inputs == *inputs
     }
 }
 

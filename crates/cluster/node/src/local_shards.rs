@@ -41,19 +41,20 @@ pub struct LocalShard {
     barred: AtomicBool,
     odd: AtomicBool,
     fresh: RwLock<Option<Fresh>>,
-    /// The term in which this node has taken over the shard (`leadership/time_marks.rs`).
+    /// The term in which this node, as the shard's new leader, became ready to serve it. See
+    /// `leadership/time_marks.rs`.
     ready: AtomicU64,
     /// Signals routing changes. All shards share the same signal.
     route_changes: Arc<Signal>,
 }
 
-/// Records that this replica contains every write that the leader had acknowledged at `as_of`.
-/// Receiving a snapshot invalidates the record.
+/// Records that this replica contains every write that the leader had acknowledged at `as_of`. This
+/// guarantee no longer holds once the replica receives a snapshot.
 #[derive(Clone, Copy, Debug)]
 struct Fresh {
     /// The time as of which the replica is up to date, on the monotonic clock.
     as_of: Duration,
-    /// The value of [`Group::snapshot_count`] at `as_of`.
+    /// The value that [`Group::snapshot_count`] returned at the time `as_of`.
     snapshots: u64,
 }
 
@@ -142,7 +143,7 @@ impl LocalShard {
         ready > 0 && self.group().is_some_and(in_term)
     }
 
-    /// Stops this node from serving the shard until it has taken over again.
+    /// Stops this node from serving the shard until the node completes another leadership takeover.
     pub fn stop_serving(&self) {
         self.ready.store(0, Ordering::Release);
     }
@@ -154,11 +155,12 @@ impl LocalShard {
     }
 
     /// Records that this replica contains every write that the leader had acknowledged at `as_of`.
-    /// The record is valid as long as the replica's snapshot count stays at `snapshots`.
-    pub fn record_caught_up(&self, as_of: Duration, snapshots: u64) {
+    /// `snapshot_count` is the replica's current snapshot count. This information remains valid
+    /// until that count changes.
+    pub fn record_caught_up(&self, as_of: Duration, snapshot_count: u64) {
         let mut fresh = self.fresh.write();
-        if fresh.is_none_or(|fresh| (fresh.snapshots, fresh.as_of) < (snapshots, as_of)) {
-            *fresh = Some(Fresh { as_of, snapshots });
+        if fresh.is_none_or(|fresh| (fresh.snapshots, fresh.as_of) < (snapshot_count, as_of)) {
+            *fresh = Some(Fresh { as_of, snapshots: snapshot_count });
         }
     }
 
@@ -178,8 +180,8 @@ impl LocalShard {
         self.odd.load(Ordering::Acquire)
     }
 
-    pub(crate) fn set_divergence(&self, difference: Option<ReplicaDivergence>) {
-        let is_odd = difference == Some(ReplicaDivergence::Odd);
+    pub(crate) fn set_divergence(&self, divergence: Option<ReplicaDivergence>) {
+        let is_odd = divergence == Some(ReplicaDivergence::Odd);
         if self.odd.swap(is_odd, Ordering::Release) != is_odd {
             self.route_changes.notify_change();
         }

@@ -19,7 +19,8 @@ use crate::timeouts::MAJORITY_TIMEOUT;
 
 /// How long to look for the leader of the meta group.
 const LEADER_TIMEOUT: Timeout = Timeout::from_secs(5);
-/// Maximum number of meta group leaders that an admin request is tried on with a full timeout each.
+/// The timeout of an admin request restarts for each new meta group leader that is tried, but only
+/// for this many leaders.
 const MAX_LEADERS: usize = 4;
 /// Delay before a request to the leader of the meta group is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -65,8 +66,8 @@ impl MetaClient {
         loop {
             let leader = self.knowledge.lock().leaders.get(&META_GROUP).copied();
             let answer = self.ask_once(&question).await;
-            // Restart the timeout, because a leader may work on an admin request for a long time
-            // and then fail, leaving no time to find its successor.
+            // Restart the timeout. A leader may work on an admin request for a long time and then
+            // fail, which would otherwise leave no time to find the next leader.
             if matches!(question, PeerRequest::Admin(_))
                 && asked.len() < MAX_LEADERS
                 && asked.insert(leader)

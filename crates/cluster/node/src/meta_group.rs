@@ -87,8 +87,8 @@ impl MetaGroup {
 
     /// Installs `topology` as this node's current topology if it has a newer epoch.
     pub(crate) fn install_topology(&self, topology: Topology) {
-        // A node that was considered lost when an upgrade was finalized never confirmed the new
-        // version, so its release may be too old.
+        // This node's release may be too old for the cluster. If the node was considered lost when
+        // an upgrade was finalized, it never confirmed that it supports the new version.
         let release = self.context.options.newest_version;
         let version = topology.version();
         if release < version {
@@ -110,8 +110,8 @@ impl MetaGroup {
             gone.into_iter().for_each(|id| self.node.peer_registry().forget(id));
             known.last_seen.retain(|node| topology.node(node).is_some());
             match &known.topology {
-                // Update only new or moved nodes, because the roster may hold an address that is
-                // newer than the topology's.
+                // Update only new or moved nodes, because the peer registry may hold an address
+                // that is newer than the topology's.
                 Some(old) => update_roster(self.node.peer_registry(), &known, old, &topology),
                 None => populate_peer_registry(self.node.peer_registry(), &topology),
             }
@@ -127,8 +127,8 @@ impl MetaGroup {
         }
         self.knowledge.epoch.send_replace(topology.epoch().0);
         self.reconcile_now.notify_one();
-        // A node in replicated mode cannot serve a sharded cluster. The opposite mismatch is
-        // allowed, because it is the first step of enabling sharding.
+        // A node in replicated mode cannot serve a sharded cluster. A node in sharded mode may
+        // serve a replicated cluster, however, because that is the first step of enabling sharding.
         if (self.context.options.mode, topology.mode()) == (Mode::Replicated, Mode::Sharded) {
             self.context.host.shutdown(NodeError::mode_mismatch(Mode::Sharded));
         }
@@ -177,8 +177,9 @@ impl MetaGroup {
         if topology.apply(&change)? == ApplyOutcome::Changed || is_overwritten {
             let mut batch = WriteBatch::new();
             batch.set(reserved::TOPOLOGY, topology.encode());
-            // Propose in a separate task that holds the lock, so that the next change sees this one
-            // even if the caller is cancelled.
+            // Propose in a separate task, which holds the lock until the proposal completes. The
+            // next topology change then sees the result of this one, even if the caller is
+            // cancelled.
             let proposed = spawn(async move {
                 let outcome =
                     group.propose(Arc::new(batch), ProposalPrecondition::Term(lease.term)).await;
@@ -209,9 +210,9 @@ impl MetaGroup {
                 {
                     tracing::info!(epoch = topology.epoch().0, name, "shard weights changed");
                 }
-                // Log at debug level, because the change mentions shards, which a replicated server
-                // hides from its operator. The reconciler logs the same step in terms of leaders
-                // and followers.
+                // Log at debug level, because the change mentions shards, and shards are hidden
+                // from the operator in replicated mode. The reconciler logs the same step in terms
+                // of leaders and followers.
                 _ if topology.mode() == Mode::Replicated && change.shard().is_some() => {
                     tracing::debug!(epoch = topology.epoch().0, ?change, "topology changed");
                 }
@@ -267,17 +268,18 @@ impl MetaGroup {
     }
 }
 
-/// Registers every node of `topology` in the roster, with its incarnation and peer address.
-pub(crate) fn populate_peer_registry(roster: &PeerRegistry, topology: &Topology) {
-    roster.exclude(exclusion::excluded_nodes(topology));
-    roster.set_voters(meta_voters(topology));
+/// Registers every node of `topology` in `registry`, with its incarnation and peer address.
+pub(crate) fn populate_peer_registry(registry: &PeerRegistry, topology: &Topology) {
+    registry.exclude(exclusion::excluded_nodes(topology));
+    registry.set_voters(meta_voters(topology));
     for node in topology.nodes() {
-        roster.register_member(node.id, node.incarnation);
-        roster.set_address(node.id, node.peer.to_string());
+        registry.register_member(node.id, node.incarnation);
+        registry.set_address(node.id, node.peer.to_string());
     }
 }
 
-/// Updates the roster for the nodes that are new or have moved.
+/// Updates the peer registry after a topology change, setting the addresses of nodes that are new
+/// or have moved.
 fn update_roster(roster: &PeerRegistry, known: &KnownClusterState, old: &Topology, new: &Topology) {
     roster.exclude(exclusion::excluded_nodes(new));
     roster.set_voters(meta_voters(new));

@@ -53,8 +53,8 @@ pub struct ClusterNode {
     member: OnceLock<Arc<Member>>,
     /// The peer addresses to which this node sends join requests.
     contacts: JoinContacts,
-    /// State for `CLUSTER INIT`. Only set if the node started without a cluster and with a `join`
-    /// list of all nodes.
+    /// The state needed by `CLUSTER INIT`. It is only set if this node belonged to no cluster at
+    /// startup and its `join` setting lists all nodes.
     listed: OnceLock<BootstrapCandidates>,
     /// Responds to probes at the peer address while the node has neither a cluster nor a contact
     /// address.
@@ -260,8 +260,8 @@ impl ClusterNode {
             return Err(NodeError::NotNow { directory, detail });
         }
         if self.contacts.add(member) == AddContactOutcome::First {
-            // Pass a closed channel, because bootstrap requests are only sent to a node that has a
-            // list of all nodes.
+            // Pass a closed channel, because this node will receive no bootstrap requests. They are
+            // sent only to nodes that were configured with a list of all nodes.
             self.begin_waiting(mpsc::channel(1).1);
         }
         Ok(())
@@ -328,8 +328,9 @@ impl ClusterNode {
                 Some(identity_file) => Ok(identity_file),
                 None => {
                     let identity_file = IdentityFile::generate(data_dir, MembershipPhase::Joining);
-                    // A directory that contains keys gets no identity file yet, so that it remains
-                    // standalone until it bootstraps a cluster.
+                    // If the directory already contains keys, do not write the identity file yet.
+                    // The directory must remain that of a standalone server until the node
+                    // bootstraps a cluster.
                     if !has_keys {
                         identity_file.write(data_dir)?;
                     }
@@ -371,7 +372,7 @@ impl ClusterNode {
     /// # Errors
     /// Returns [`NodeError::Refused`] or [`NodeError::Later`], without changing anything, unless
     /// every listed node confirms that it has no cluster.
-    pub fn init(&self, shards: Sharding, factor: ReplicationFactor) -> Result<usize, NodeError> {
+    pub fn init(&self, sharding: Sharding, factor: ReplicationFactor) -> Result<usize, NodeError> {
         let refusal = |why: &str| NodeError::Refused(why.to_owned());
         let has_cluster =
             || refusal("this node belongs to a cluster already: no second one is founded");
@@ -385,7 +386,7 @@ impl ClusterNode {
         self.handle.block_on(async {
             // If the node is no longer waiting, the request is dropped along with its `outcome`
             // sender, and the receiver reports the failure.
-            let _ = listed.requests.send(InitRequest { shards, factor, outcome }).await;
+            let _ = listed.requests.send(InitRequest { shards: sharding, factor, outcome }).await;
             founded.await.map_err(|_| has_cluster())?
         })?;
         Ok(listed.nodes.len())
@@ -402,8 +403,8 @@ impl ClusterNode {
         factor: ReplicationFactor,
     ) -> Result<(), NodeError> {
         let options = &self.context.options;
-        // Adding this node as a contact prevents a second call, or `start_joining`, from starting another
-        // bootstrap or join.
+        // Add this node to its own contact list. A non-empty list prevents a later call to this
+        // method or to `start_joining` from starting another bootstrap or join.
         if IdentityFile::read(&options.data_dir)?.is_some()
             || self.contacts.add(options.peer.to_string()) != AddContactOutcome::First
         {

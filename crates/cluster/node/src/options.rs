@@ -190,8 +190,8 @@ impl ClusterPolicy {
     }
 }
 
-/// Returns the cluster secret for a node that has neither a secret file nor certificates:
-/// `masterauth`, or an empty secret if client access is unrestricted.
+/// Returns the cluster secret for a node that has neither a secret file nor certificates. The
+/// secret is empty if client access is unrestricted, and is the `masterauth` password otherwise.
 fn secret_without_file(config: &Config) -> Result<Vec<u8>, NodeError> {
     let Some(protection) = config.active_access_control_setting() else { return Ok(Vec::new()) };
     // Fall back on `masterauth`, the password that authorizes replication in Redis Cluster.

@@ -18,9 +18,9 @@ pub(crate) struct OutgoingHeartbeatState {
 }
 
 impl OutgoingHeartbeatState {
-    pub(crate) fn new(run: u64, meta_term_at_start: u64) -> OutgoingHeartbeatState {
+    pub(crate) fn new(run_id: u64, meta_term_at_start: u64) -> OutgoingHeartbeatState {
         OutgoingHeartbeatState {
-            run,
+            run: run_id,
             meta_term_at_start,
             now: Notify::new(),
             sent: AtomicU64::new(0),

@@ -83,8 +83,8 @@ impl Peers {
         let topology = self.knowledge.topology().ok_or(NodeError::NoCluster)?;
         let unknown = aryavarth_topology::Error::UnknownNode { node };
         let noted = topology.node(node).map(|node| node.peer.to_string());
-        // Fall back on the roster, because recovery also contacts nodes that were removed from the
-        // topology.
+        // Fall back on the peer registry, because recovery also contacts nodes that were removed
+        // from the topology.
         Ok(noted.or_else(|| self.node.peer_registry().address(node)).ok_or(unknown)?)
     }
 }

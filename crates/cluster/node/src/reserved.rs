@@ -34,18 +34,18 @@ pub fn group_for_key(slots: &SlotOwners, key: &[u8]) -> ShardId {
     if is_reserved(key) { group_of_reserved(key) } else { slots.owner_of(Slot::for_key(key)) }
 }
 
-/// Returns the slot range that contains `key`. A reserved key is assigned to the first range of its
-/// group.
-pub(crate) fn slot_range_for_key(ranges: ShardCount, key: &[u8]) -> ShardId {
+/// Returns the slot range that contains `key`. A reserved key is assigned to the first slot range
+/// of the Raft group that owns it.
+pub(crate) fn slot_range_for_key(range_count: ShardCount, key: &[u8]) -> ShardId {
     if is_reserved(key) {
         group_of_reserved(key)
     } else {
-        ranges.range_for_slot(Slot::for_key(key))
+        range_count.range_for_slot(Slot::for_key(key))
     }
 }
 
-/// Returns the Raft group that owns `key` according to `topology`. Used instead of [`group_for_key`]
-/// before the node has started.
+/// Returns the Raft group that owns `key` according to `topology`. Used instead of
+/// [`group_for_key`] before the node has started.
 pub(crate) fn group_for_key_in_topology(topology: &Topology, key: &[u8]) -> ShardId {
     if is_reserved(key) {
         group_of_reserved(key)
@@ -73,8 +73,9 @@ pub(crate) fn build_engine_store(store: KvStore, slots: &Arc<SlotOwners>) -> Eng
         .with_sections(section_for_key, shard_sections_callback(Arc::clone(slots)))
 }
 
-/// Returns the store section of a key: its hash slot, or a per-group section for reserved keys.
-/// Changing the result for existing keys requires a new version of the engine's section indexes.
+/// Returns the store section that a key belongs to. An ordinary key's section is its hash slot, and
+/// reserved keys have one section per Raft group. If this mapping changes for existing keys, the
+/// version of the engine's section indexes must change too.
 pub(crate) fn section_for_key(key: &[u8]) -> u16 {
     if is_reserved(key) {
         reserved_section(group_of_reserved(key))
@@ -87,7 +88,7 @@ fn reserved_section(group: ShardId) -> u16 {
     Slot::COUNT.saturating_add(group.0)
 }
 
-/// Returns a callback that lists the store sections that belong to a Raft group.
+/// Returns a callback that maps a Raft group to the index sections containing its keys.
 pub(crate) fn shard_sections_callback(slots: Arc<SlotOwners>) -> ShardSections {
     Arc::new(move |shard, split_off| {
         let reserved = reserved_section(shard)..=reserved_section(shard);

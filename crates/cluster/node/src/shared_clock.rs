@@ -59,7 +59,8 @@ pub struct ClockReading {
     pub deviation: i64,
     /// Whether `time` has been agreed with the cluster, rather than guessed from the wall clock.
     pub is_set: bool,
-    /// Milliseconds by which `time` is ahead of the wall clocks of the majority, if known.
+    /// How many milliseconds `time` is ahead of the wall-clock time on which a majority of nodes
+    /// agree, if known.
     pub majority_deviation: Option<i64>,
 }
 
@@ -84,8 +85,8 @@ struct PeerReading {
 
 impl PeerReading {
     /// Returns how many milliseconds the shared clock is ahead of the remote node's wall clock, if
-    /// known. Nodes whose clock is not set yet are included, because this node may serve requests
-    /// before the others know the time.
+    /// known. This works even if the remote node has not set its shared clock yet, because this
+    /// node may start serving requests before the other nodes have done so.
     fn deviation(&self) -> Option<i64> {
         if self.reading.is_set {
             return Some(self.reading.deviation);
@@ -113,8 +114,9 @@ struct MeasuredOffset {
 }
 
 impl MeasuredOffset {
-    /// Returns how many milliseconds the remote clock is certainly ahead, or a negative value if it
-    /// is certainly behind.
+    /// Returns the minimum number of milliseconds by which the remote clock is ahead, allowing for
+    /// the round-trip time. The result is negative if the remote clock is definitely behind, and
+    /// zero if the measurement is inconclusive.
     fn ahead(&self) -> i64 {
         0.clamp(self.least_ahead, self.least_ahead + self.round_trip.as_millis() as i64)
     }
@@ -134,13 +136,16 @@ pub enum ClockSyncUrgency {
 pub struct SharedClock {
     store: KvStore,
     others: Mutex<BTreeMap<NodeId, PeerReading>>,
-    /// Milliseconds by which the clock is ahead of the wall clocks of the majority, if known.
+    /// Number of milliseconds by which the shared clock is ahead of the wall-clock time that a
+    /// majority of nodes agree on, if known.
     majority_deviation: Mutex<Option<i64>>,
-    /// Whether the wall clock of this host was wrong at the last comparison.
+    /// Whether this host's wall clock was found to be wrong when it was last compared with the
+    /// other nodes' clocks.
     is_wrong: AtomicBool,
     /// The time at which a shard started waiting for the clock to be set.
     waiting: Mutex<Option<Instant>>,
-    /// Held during a comparison, so that no correction is made twice.
+    /// Held while this clock is compared with those of its peers, so that concurrent comparisons do
+    /// not apply the same correction twice.
     comparing: Mutex<()>,
     timing: Timing,
     started: Instant,
@@ -150,7 +155,8 @@ pub struct SharedClock {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClockSyncOutcome {
     Steady,
-    /// The clock was wrong and has been reset, so this node must take over its shards again.
+    /// The clock was wrong and has been reset, so this node must repeat the leadership takeover for
+    /// the shards that it leads.
     Reset,
 }
 
@@ -223,19 +229,20 @@ impl SharedClock {
         others.insert(node, PeerReading { reading, at: Instant::now(), measured });
     }
 
-    /// Records a reading from the response to a request that was sent at `asked`.
-    pub fn record_response(&self, node: NodeId, reading: ClockReading, asked: Instant) {
+    /// Records a reading from the response to a request that was sent at `sent_at`.
+    pub fn record_response(&self, node: NodeId, reading: ClockReading, sent_at: Instant) {
         let mut others = self.others();
         let least_ahead = reading.time as i64 - self.running() as i64;
         // Take this timestamp after reading the clock, so that a scheduling delay can only widen
-        // the range.
+        // the measured range of possible clock offsets.
         let at = Instant::now();
         let measured =
-            MeasuredOffset { least_ahead, round_trip: at - asked, is_set: reading.is_set, at };
+            MeasuredOffset { least_ahead, round_trip: at - sent_at, is_set: reading.is_set, at };
         others.insert(node, PeerReading { reading, at, measured: Some(measured) });
     }
 
-    /// Compares the clock with the other nodes of `members`, and corrects it.
+    /// Compares this node's clock with the clocks of the other nodes in `members`, and corrects it
+    /// accordingly.
     pub fn sync_with_peers(
         &self,
         members: &[NodeId],
@@ -291,8 +298,8 @@ impl SharedClock {
             None => majority_time(&guessed, members)
                 .or_else(|| majority_time(&self.wall_clock_offsets(), members))
                 .or_else(|| {
-                    // Enough nodes are responding to elect a shard leader, but not enough to agree
-                    // on the time.
+                    // After a timeout, fall back to the lowest estimate. The responding nodes may
+                    // be enough to elect a shard leader, yet too few to agree on the time.
                     let has_timed_out = waited > self.timing.scale(TIMEOUT);
                     has_timed_out.then(|| guessed.iter().min().copied()).flatten()
                 }),
@@ -309,9 +316,9 @@ impl SharedClock {
 
     /// Returns the milliseconds by which the wall clock of each node is ahead of this clock.
     ///
-    /// A clock that is not set yet continues from what the wall clock showed when the process
-    /// started. If the wall clock was corrected since then, for example by NTP, only these offsets
-    /// show it.
+    /// Until the shared clock is set, it counts forward from the wall-clock time at which the
+    /// process started. If the wall clock has been corrected since then, for example by NTP, the
+    /// correction is visible only in these offsets.
     ///
     /// Nodes whose clock is set are left out. They report their wall clock relative to the shared
     /// time, which this node does not know yet.
@@ -322,7 +329,8 @@ impl SharedClock {
         deviations.into_iter().map(|deviation| -deviation).collect()
     }
 
-    /// Corrects the clock if a majority of the nodes whose clocks are set agree on the time.
+    /// Corrects this node's clock if a majority of the nodes agree on the time. Only nodes whose
+    /// clocks have been set are counted.
     fn follow(&self, measured: &[MeasuredOffset]) -> ClockSyncOutcome {
         let set = measured.iter().filter(|it| it.is_set);
         let readings: Vec<i64> = set.map(MeasuredOffset::ahead).chain([0]).collect();
@@ -351,14 +359,14 @@ impl SharedClock {
         }
     }
 
-    /// Determines the wall-clock time according to the majority, and how far this host's wall clock
-    /// is off.
+    /// Determines the wall-clock time that a majority of nodes agree on, and how far this host's
+    /// wall clock deviates from it.
     fn compare_wall_clocks(&self, members: usize) {
         let own = self.offset_from_wall_clock();
         let seen: Vec<PeerReading> = self.others().values().copied().collect();
         let deviations = deviations(seen.iter(), own);
-        // Only voters of the meta group have readings from all nodes, so the other nodes fall back
-        // on the voters' results.
+        // Only the voters of the meta group have clock readings from all nodes. Other nodes fall
+        // back on the deviation that those voters have computed.
         let reported: Vec<i64> = seen.iter().filter_map(|s| s.reading.majority_deviation).collect();
         let agreed = majority_time(&deviations, members)
             .or_else(|| majority_time(&reported, reported.len()));
@@ -428,7 +436,8 @@ mod tests {
     async fn late_heartbeats_and_responses_move_no_clock() {
         for late in [40, 700, 1_500, 9_000] {
             let clock = overdue_clock();
-            // Run once before the clock is set and once afterwards.
+            // The first iteration runs before the clock is set, and the second runs after it is
+            // set.
             for _ in 0..2 {
                 MEMBERS[1..]
                     .iter()
@@ -449,7 +458,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_wall_clock_that_was_corrected_after_the_start_counts_for_the_majority() {
-        // The other node started while its wall clock was 9 s behind, and the third node is down.
+        // The second node's wall clock was 9 s behind when that node started. The third node is
+        // down.
         let clock = overdue_clock();
         let reading = ClockReading { deviation: -9_000, is_set: false, ..behind(&clock, 9_000) };
         clock.record_response(MEMBERS[1], reading, ago(0));
@@ -460,8 +470,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_heartbeat_of_a_running_node_does_not_complete_a_majority_of_wall_clocks() {
-        // Two of five nodes have restarted. A third knows the shared time but has not responded
-        // yet.
+        // Two of the five nodes have restarted. A third node still knows the cluster's shared time,
+        // but has not responded yet.
         let clock = overdue_clock();
         let members = [1, 2, 3, 4, 5].map(NodeId);
         clock.record_response(members[1], clock.reading(), ago(0));

@@ -1,4 +1,5 @@
-//! Publishes snapshots of the cluster state for serving clients, which can be read without waiting.
+//! Publishes snapshots of the cluster state, which the threads that serve clients can read without
+//! waiting.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

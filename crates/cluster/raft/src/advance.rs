@@ -23,20 +23,23 @@ impl<D: Clone> Raft<D> {
         self.advance_with_entries(Vec::new());
     }
 
-    /// Processes all pending output of raft-rs. `offered` holds the complete entries of the most
-    /// recent input, because raft-rs only sees entries without their payloads.
-    pub(crate) fn advance_with_entries(&mut self, mut offered: Vec<Entry<D>>) {
+    /// Processes all pending output of raft-rs. `input_entries` holds the complete entries of the
+    /// most recent input, because raft-rs only sees entries without their payloads.
+    pub(crate) fn advance_with_entries(&mut self, mut input_entries: Vec<Entry<D>>) {
         loop {
             self.save_vote();
             self.handle_role_change();
             self.send_requests();
             if let Some((first, ready)) = self.library.take_new_entries() {
-                offered.retain(|entry| entry.id.index >= first.index);
-                if offered.is_empty() {
-                    offered.push(Entry { id: first, payload: Payload::NoOp });
+                input_entries.retain(|entry| entry.id.index >= first.index);
+                if input_entries.is_empty() {
+                    input_entries.push(Entry { id: first, payload: Payload::NoOp });
                 }
-                assert_eq!(offered[0].id, first, "raft-rs appends an entry that it was not given");
-                self.append(mem::take(&mut offered));
+                assert_eq!(
+                    input_entries[0].id, first,
+                    "raft-rs appends an entry that it was not given"
+                );
+                self.append(mem::take(&mut input_entries));
                 self.library.register_pending_sync(ready, self.outputs.written);
                 self.library.apply_committed_config();
             } else if let Some(up_to) = self.next_commit() {
@@ -126,11 +129,12 @@ impl<D: Clone> Raft<D> {
         self.outputs.write(Write::Append(entries));
     }
 
-    /// Returns the entry up to which to commit next, advancing by at most one configuration at a
-    /// time.
+    /// Returns the entry to which the commit position should advance next. Each step commits at
+    /// most one configuration change.
     fn next_commit(&mut self) -> Option<EntryId> {
-        // If the active configuration lagged two changes behind the log, this node could be elected
-        // by former voters.
+        // Commit the second-newest configuration in the log, so that the active configuration is at
+        // most one change behind. If it were two changes behind, nodes that are no longer voters
+        // could elect this node.
         if !planted!(ConfigurationsLag) {
             self.library.advance_commit(self.log().implicitly_committed_config());
         }
@@ -145,8 +149,8 @@ impl<D: Clone> Raft<D> {
         if !changes_members {
             return;
         }
-        // Writing the vote also persists the commit position, so that this node does not wait for
-        // former voters after a restart.
+        // Write the vote, because that also persists the commit position. Otherwise, this node
+        // could restart with the old configuration and wait for nodes that are no longer voters.
         if !planted!(CommitForgotten) {
             self.outputs.write(Write::Vote(self.vote, self.timer.leader_lease));
             self.outputs.config_commit = self.outputs.written;

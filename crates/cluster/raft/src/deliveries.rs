@@ -148,14 +148,14 @@ impl<D: Clone> Raft<D> {
     }
 
     /// Processes a follower's response to a request from this leader.
-    pub(crate) fn handle_follower_response(&mut self, ticket: RequestTicket, answer: Response) {
+    pub(crate) fn handle_follower_response(&mut self, ticket: RequestTicket, response: Response) {
         let to = ticket.to;
         let now = self.now;
         let last_committed = self.last_committed();
         let follower = self.leading.as_mut().and_then(|leader| leader.followers.get_mut(&to));
         let Some(follower) = follower.filter(|it| ticket.number >= it.since) else { return };
         let ends_snapshot = follower.snapshot.take_if(|it| *it == ticket.number).is_some();
-        match (ticket.subject, answer) {
+        match (ticket.subject, response) {
             (RequestSummary::Heartbeat { committed }, Response::Accepted | Response::Syncing) => {
                 if !follower.was_seen_within(self.timeouts.lease, now) {
                     follower.reset_failures();
@@ -163,7 +163,7 @@ impl<D: Clone> Raft<D> {
                 follower.round_trip = now.0.saturating_sub(ticket.sent.0).min(self.timeouts.lease);
                 follower.record_contact(ticket, now);
                 follower.commit_known =
-                    follower.commit_known.max(committed.filter(|_| answer == Response::Accepted));
+                    follower.commit_known.max(committed.filter(|_| response == Response::Accepted));
             }
             (RequestSummary::Append { last, committed, .. }, Response::Accepted) => {
                 follower.record_contact(ticket, now);
@@ -207,7 +207,7 @@ impl<D: Clone> Raft<D> {
             }
             _ => return,
         }
-        self.library.handle_response(ticket, answer);
+        self.library.handle_response(ticket, response);
         follower
             .snapshot
             .take_if(|_| self.library.replication_mode(to) != Some(ReplicationMode::Snapshot));

@@ -25,7 +25,8 @@ pub struct Timeouts {
     /// How long a follower refuses to vote for another node after receiving a request from its
     /// leader.
     pub lease: Duration,
-    /// Range of the random delay between the expiry of the lease and a voter starting an election.
+    /// The range of the random delay that a voter waits after the lease expires before it starts an
+    /// election.
     pub election: Range<Duration>,
     /// If set, replaces the random election delay: voters campaign in order of their ids, separated
     /// by this interval.
@@ -49,8 +50,8 @@ pub(crate) struct ElectionTimer {
     /// The leader that this node has promised to support, and the time at which the promise
     /// expires.
     promise: Option<(NodeId, Time)>,
-    /// The time until which a lease granted to an unknown leader before startup may still be in
-    /// effect.
+    /// The latest time at which a lease from before the restart can expire. This node may have
+    /// granted such a lease, but no longer knows to which leader.
     bound_until: Time,
     pub campaign_at: Time,
     /// Number of terms that this node has started since it last knew a leader. Each attempt

@@ -18,8 +18,8 @@ pub(crate) struct Follower {
     pub matched: Option<EntryId>,
     /// The most recent request to which the follower has responded.
     pub answered: Option<RequestNumber>,
-    /// The send time of the most recent acknowledged request, which is a lower bound for the start
-    /// of the lease that the follower granted.
+    /// The time at which the leader sent the latest request that the follower has acknowledged. The
+    /// lease that the follower granted started no earlier than this.
     pub promised_at: Option<Time>,
     /// The time at which the follower's last response arrived.
     pub seen_at: Option<Time>,
@@ -35,14 +35,14 @@ pub(crate) struct Follower {
     pub snapshot: Option<RequestNumber>,
     /// The time until which replication is paused and the follower receives only heartbeats.
     pub paused_until: Time,
-    /// The current streak of failed append requests, as the time at which the first was sent and
-    /// the time at which the last failed.
+    /// The start and end of the current run of failed append requests. The start is when the first
+    /// of them was sent, and the end is when the last one failed.
     failures: Option<(Time, Time)>,
 }
 
 impl Follower {
-    pub fn new(since: RequestNumber, added_at: Time) -> Follower {
-        Follower { since, added_at, ..Follower::default() }
+    pub fn new(first_request: RequestNumber, added_at: Time) -> Follower {
+        Follower { since: first_request, added_at, ..Follower::default() }
     }
 
     /// Records a response from the follower, which renews the lease that it grants to the leader.
@@ -55,10 +55,10 @@ impl Follower {
 
     /// Records that the follower accepted an idle [renewal](crate::LeaseRenewal). Unlike a
     /// heartbeat response, this does not confirm pending reads.
-    pub fn record_renewal(&mut self, sent: Time, seen: Time, lease: Duration) {
-        if sent >= self.added_at && Some(sent) > self.promised_at {
-            (self.promised_at, self.seen_at) = (Some(sent), self.seen_at.max(Some(seen)));
-            self.round_trip = seen.0.saturating_sub(sent.0).min(lease);
+    pub fn record_renewal(&mut self, sent_at: Time, seen_at: Time, lease: Duration) {
+        if sent_at >= self.added_at && Some(sent_at) > self.promised_at {
+            (self.promised_at, self.seen_at) = (Some(sent_at), self.seen_at.max(Some(seen_at)));
+            self.round_trip = seen_at.0.saturating_sub(sent_at.0).min(lease);
         }
     }
 
@@ -81,28 +81,28 @@ impl Follower {
         self.failures = None;
     }
 
-    /// Returns whether append requests have been failing for at least `span`.
-    pub fn has_been_failing_for(&self, span: Duration) -> bool {
-        self.failures.is_some_and(|(first, last)| last >= first + span)
+    /// Returns whether append requests have been failing for at least `duration`.
+    pub fn has_been_failing_for(&self, duration: Duration) -> bool {
+        self.failures.is_some_and(|(first, last)| last >= first + duration)
     }
 
     /// Returns the time since which the follower has not responded, or has responded only to
     /// heartbeats. Returns `None` if its first response is not yet overdue.
     pub fn unresponsive_since(&self, lease: Duration, now: Time) -> Option<Time> {
-        // A follower with such high latency could not maintain a lease, so it must not appear
-        // healthy enough to lead.
+        // A follower whose round trip takes most of the lease duration could not maintain a lease
+        // as leader, so it must not appear healthy enough to lead.
         let seen = if self.round_trip > lease * 3 / 4 { self.promised_at } else { self.seen_at };
         let seen = seen.or((now > self.added_at + 3 * lease).then_some(self.added_at))?;
         let failures = self.failures.filter(|_| self.has_been_failing_for(2 * lease));
         Some(failures.map_or(seen, |(first, _)| first.min(seen)))
     }
 
-    pub fn was_seen_within(&self, span: Duration, now: Time) -> bool {
-        self.seen_at.is_some_and(|seen| now < seen + span)
+    pub fn was_seen_within(&self, duration: Duration, now: Time) -> bool {
+        self.seen_at.is_some_and(|seen| now < seen + duration)
     }
 
-    /// Returns whether the follower stores an entry up to `committed` that it has not yet been told
-    /// is committed.
+    /// Returns whether the follower has committed entries in its log without having been told that
+    /// they are committed. `committed` is the leader's commit position.
     pub fn needs_commit_update(&self, committed: Option<EntryId>) -> bool {
         self.commit_sent < committed.min(self.matched)
     }

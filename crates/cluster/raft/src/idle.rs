@@ -52,8 +52,8 @@ pub struct FollowerContact {
     pub seen_at: Option<Time>,
 }
 
-/// Returns the start of the leader's current lease, which is the latest time at which a majority,
-/// including the leader, had renewed it.
+/// Returns the start of the leader's current lease. This is the latest time such that a majority of
+/// voters, counting the leader, have renewed the lease at or after it.
 fn promised_by_majority(contacts: &[FollowerContact]) -> Option<Time> {
     let all = || contacts.iter().filter_map(|it| it.promised_at).chain([Time::NEVER]);
     let others = if planted!(IdleLeaseOfMinority) { contacts.len().min(2) } else { contacts.len() };
@@ -147,9 +147,9 @@ impl IdleMember {
 }
 
 impl<D: Clone> Raft<D> {
-    /// Tries to make the leader idle instead of sending a [heartbeat](Raft::heartbeat). Returns
-    /// `None` unless every follower is either unreachable, or fully up to date and has acknowledged
-    /// the last heartbeat.
+    /// Tries to make the leader idle instead of sending a [heartbeat](Raft::heartbeat). This
+    /// requires every reachable follower to be fully up to date and to have acknowledged the last
+    /// heartbeat. Returns `None` otherwise.
     pub fn try_idle_as_leader(&self) -> Option<IdleMember> {
         let leader = self.leading.as_ref().filter(|it| it.hindered.is_none())?;
         let last = self.finished_log()?;
@@ -232,14 +232,14 @@ impl<D: Clone> Raft<D> {
         }
     }
 
-    /// Records on the leader that `follower` accepted the renewal for entry `last`, which was sent
-    /// at time `sent`.
-    pub fn record_renewal_ack(&mut self, follower: NodeId, last: EntryId, sent: Time) {
+    /// Records that `follower` has accepted a lease renewal from this leader. The renewal referred
+    /// to the entry `last` and was sent at time `sent_at`.
+    pub fn record_renewal_ack(&mut self, follower: NodeId, last: EntryId, sent_at: Time) {
         let now = self.now;
         let lease = self.timeouts.lease;
         let is_current = last.term == self.term();
         if let Some(follower) = self.follower_mut(follower).filter(|_| is_current) {
-            follower.record_renewal(sent, now, lease);
+            follower.record_renewal(sent_at, now, lease);
         }
     }
 }

@@ -33,8 +33,8 @@ use crate::raft::Raft;
 
 #[derive(Default)]
 pub(crate) struct Leader {
-    /// The time from which follower silence is measured. Before it, this node was either not the
-    /// leader or stalled.
+    /// The earliest time from which a follower can be counted as silent. Before this time, this
+    /// node was not the leader or was stalled.
     pub listening_since: Time,
     /// Replication state for every member except the leader itself.
     pub followers: BTreeMap<NodeId, Follower>,
@@ -42,8 +42,8 @@ pub(crate) struct Leader {
     transfer: Option<Transfer>,
     /// The most recently started linearizable read.
     read: Option<ReadIndex>,
-    /// The first request of the latest heartbeat round. That round confirms all reads that started
-    /// before it.
+    /// The number of the first request in the latest heartbeat round. That round confirms this
+    /// node's leadership for all reads that started before the round did.
     pub round: Option<RequestNumber>,
 }
 
@@ -62,7 +62,8 @@ struct Transfer {
     to: NodeId,
     deadline: Time,
     on_timeout: OnTransferTimeout,
-    /// Whether the target has been asked to take over since the last heartbeat.
+    /// Whether the target of the leadership transfer has been asked to take over since the last
+    /// heartbeat.
     is_asked: bool,
 }
 
@@ -75,8 +76,9 @@ pub enum OnTransferTimeout {
     Resign,
 }
 
-/// A linearizable read that does not rely on a lease. Once it is [confirmed](Raft::is_read_confirmed),
-/// any member that has applied the entry at `index` may serve it.
+/// A linearizable read that does not rely on a lease. Once it is
+/// [confirmed](Raft::is_read_confirmed), any member that has applied the entry at `index` may serve
+/// it.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadIndex {
     pub index: EntryIndex,
@@ -86,7 +88,7 @@ pub struct ReadIndex {
 }
 
 impl<D: Clone> Raft<D> {
-    /// Returns the time since which `follower` has not responded to this leader, or has responded
+    /// Returns the time at which `follower` stopped responding to this leader, or began to respond
     /// only to heartbeats. Returns `None` if its first response is not yet overdue.
     pub fn unresponsive_since(&self, follower: NodeId) -> Option<Time> {
         self.follower(follower)?.unresponsive_since(self.timeouts.lease, self.now)
@@ -115,9 +117,9 @@ impl<D: Clone> Raft<D> {
         self.members().quorum_value(value)
     }
 
-    /// Returns whether the leader and the followers that satisfy `counts` form a majority.
-    pub(crate) fn has_quorum_matching(&self, counts: impl Fn(&Follower) -> bool) -> bool {
-        self.quorum_value((), |follower| counts(follower).then_some(())).is_some()
+    /// Returns whether the leader and the followers that satisfy `predicate` form a majority.
+    pub(crate) fn has_quorum_matching(&self, predicate: impl Fn(&Follower) -> bool) -> bool {
+        self.quorum_value((), |follower| predicate(follower).then_some(())).is_some()
     }
 
     /// Returns whether this node is the leader and has applied all entries from earlier terms.
@@ -164,13 +166,14 @@ impl<D: Clone> Raft<D> {
     /// and [`Error::Change`] if the change is invalid or not yet allowed.
     pub fn change_members(&mut self, change: &MembershipChange) -> Result<EntryId, Error> {
         self.check_writable()?;
-        // Until the leader has committed an entry in its own term, an uncommitted configuration on
-        // another node could still take effect.
+        // Reject membership changes until the leader has committed an entry in its own term. Before
+        // that, an uncommitted configuration on another node could still take effect.
         if self.last_committed().is_none_or(|committed| committed.term != self.vote.term) {
             return Err(Error::Change("the leader has not committed an entry yet"));
         }
-        // Followers infer from a new configuration entry that the previous one is committed and
-        // apply it, so the leader must have applied it first.
+        // The leader must apply the previous configuration before it proposes a new one. Otherwise
+        // followers could apply it first, because the new entry tells them that the previous one is
+        // committed.
         if self.applied < self.log().committed_config() {
             return Err(Error::Change("the previous change is not applied yet"));
         }
@@ -186,8 +189,8 @@ impl<D: Clone> Raft<D> {
     }
 
     /// Returns whether the newest configuration is uncommitted. On the leader, this stays true
-    /// until a majority has persisted the commit, because until then an election may still need the
-    /// former voters.
+    /// until a majority has durably recorded that the configuration is committed. Before that
+    /// point, an election may still need the former voters.
     pub fn has_pending_config(&self) -> bool {
         let config = self.log().committed_config();
         let is_saved = self.is_synced(self.outputs.config_commit)
@@ -208,8 +211,8 @@ impl<D: Clone> Raft<D> {
     }
 
     pub(crate) fn tick_as_leader(&mut self) {
-        // Allow more time until a majority has responded once, because each follower's first
-        // response waits for a sync on a possibly slow disk.
+        // Use a longer quorum timeout until a majority has responded for the first time. Each
+        // follower must sync its disk before it sends its first response, and that may be slow.
         let leases =
             if self.has_quorum_matching(|follower| follower.seen_at.is_some()) { 2 } else { 8 };
         if self.has_lacked_quorum_for(leases) {

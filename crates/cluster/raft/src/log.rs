@@ -110,13 +110,13 @@ impl Log {
         id.index < self.first_index() || self.id_at(id.index) == Some(id)
     }
 
-    /// Returns the locally committed entry that conflicts with the leader's entry `theirs`, if
-    /// there is one.
-    pub(crate) fn conflicting_committed_entry(&self, theirs: EntryId) -> Option<EntryId> {
-        self.committed.filter(|committed| theirs.index <= committed.index)?;
-        match self.id_at(theirs.index) {
-            Some(own) => (own != theirs).then_some(own),
-            None => self.purged.filter(|purged| purged.term < theirs.term),
+    /// Returns the locally committed entry that conflicts with the leader's entry `leader_entry`,
+    /// if there is one.
+    pub(crate) fn conflicting_committed_entry(&self, leader_entry: EntryId) -> Option<EntryId> {
+        self.committed.filter(|committed| leader_entry.index <= committed.index)?;
+        match self.id_at(leader_entry.index) {
+            Some(own) => (own != leader_entry).then_some(own),
+            None => self.purged.filter(|purged| purged.term < leader_entry.term),
         }
     }
 

@@ -14,12 +14,12 @@ pub(crate) struct Outputs<D> {
     held: Vec<Output<D>>,
     pub next_request: RequestNumber,
     pub written: WriteCount,
-    /// The last write for which a sync has been requested from the caller.
+    /// The most recent write that the caller has been asked to sync.
     syncing: WriteCount,
     pub synced: WriteCount,
     /// The write that persists the current vote.
     pub vote: WriteCount,
-    /// The write that persists the commit position of the current configuration.
+    /// The write that durably records that the current configuration is committed.
     pub config_commit: WriteCount,
 }
 

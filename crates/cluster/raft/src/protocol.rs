@@ -117,8 +117,8 @@ pub enum ElectionKind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Response {
     Accepted,
-    /// The heartbeat renewed the lease, but the follower has not yet persisted the commit of a
-    /// configuration.
+    /// The heartbeat renewed the lease, but the follower has not yet durably recorded that a
+    /// configuration change was committed.
     Syncing,
     /// The entries have arrived, but the receiver has no disk space for them yet. The leader sends
     /// them again after the next heartbeat, and does not count this as a failure of the network.
@@ -130,8 +130,8 @@ pub enum Response {
     VoteDenied {
         committed: Option<EntryId>,
     },
-    /// The receiver's log does not contain the entry that the request refers to. The logs may match
-    /// up to `retry_after`.
+    /// The receiver's log does not contain the entry that the request refers to. `retry_after` is
+    /// the last entry at which the two logs may still match.
     Mismatch {
         retry_after: Option<EntryId>,
     },

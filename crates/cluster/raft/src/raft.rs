@@ -106,7 +106,8 @@ impl<D: Clone> Raft<D> {
             None if raft.members().is_only_voter(node) => {
                 raft.begin_election(ElectionKind::PreVote)
             }
-            // Granting a lease requires a durable term, so a new replica cannot have granted one.
+            // A replica persists its term before it grants a lease. A new replica has no persisted
+            // term, so it cannot have granted one.
             None if vote == Vote::default() || planted!(PromiseEndsWithTerm) => {
                 raft.timer.postpone_election(now)
             }
@@ -183,7 +184,8 @@ impl<D: Clone> Raft<D> {
         let is_bound = self.timer.may_have_outstanding_lease(self.now) && !self.has_resigned();
         let is_led =
             self.leading.is_some() || self.timer.lease_holder(self.now).is_some() || is_bound;
-        // If this node's vote is still waiting for a slow disk, an election is already in progress.
+        // If this node's vote has not been synced yet because the disk is slow, an election is
+        // already in progress, so do not start another.
         if is_led || !self.may_campaign() || !self.outputs.is_vote_durable() {
             self.timer.postpone_election(self.now);
         } else {
@@ -197,9 +199,9 @@ impl<D: Clone> Raft<D> {
             && self.library.last_durable() == self.log().last()
     }
 
-    pub(crate) fn begin_election(&mut self, ballot: ElectionKind) {
+    pub(crate) fn begin_election(&mut self, kind: ElectionKind) {
         self.timer.postpone_election(self.now);
-        self.library.campaign(ballot);
+        self.library.campaign(kind);
         self.advance();
     }
 

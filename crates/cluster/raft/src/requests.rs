@@ -38,8 +38,9 @@ impl<D: Clone> Raft<D> {
         let after = match answer {
             Response::Accepted if is_append && !planted!(AckBeforeSync) => self.outputs.written,
             _ if planted!(VoteBeforeSync) => self.outputs.synced,
-            // A slow disk must not cause the lease to expire, so only the first heartbeat waits for
-            // a configuration commit to be persisted.
+            // While the commit of a configuration change is being synced, only the first heartbeat
+            // waits for that sync. Later ones do not, so that a slow disk cannot cause the leader's
+            // lease to expire.
             Response::Accepted if is_heartbeat && was_syncing => {
                 return DeferredReply { answer: Response::Syncing, after: self.outputs.vote };
             }
@@ -115,8 +116,8 @@ impl<D: Clone> Raft<D> {
             || promised_to.is_some_and(|leader| leader != candidate)
     }
 
-    /// Returns the commit position reported by a peer if this node can safely advance its own to
-    /// it.
+    /// Checks whether this node can safely commit up to the position that a peer has reported as
+    /// committed. If so, returns that position.
     fn committable(&self, reported: Option<EntryId>) -> Option<EntryId> {
         reported.filter(|id| !self.is_installing && self.log().id_at(id.index) == Some(*id))
     }
@@ -182,12 +183,12 @@ impl<D: Clone> Raft<D> {
         self.timer.grant_lease(leader, self.library.log().members(), self.now);
     }
 
-    /// Accepts the sender of a snapshot up to `base` as the leader. Call this before writing any
-    /// record of the snapshot.
+    /// Accepts the sender of a snapshot as the leader. `base` is the last entry that the snapshot
+    /// covers. Call this before writing any record of the snapshot.
     ///
     /// # Errors
-    /// Returns the rejection to send if the sender cannot be accepted as leader, or if no correct
-    /// leader could have the entry `base`.
+    /// Returns the rejection to send if the sender cannot be accepted as leader, or if `base` could
+    /// not be in the log of a correctly working leader.
     pub fn accept_snapshot(
         &mut self,
         leader: NodeId,

@@ -76,7 +76,8 @@ fn wait(raft: &mut Raft<()>, leases: u32) {
     }
 }
 
-/// Makes node 2 acknowledge the leader's next entry, and applies it.
+/// Sends the leader's next entry, simulates an acknowledgment from node 2, and marks the entry as
+/// applied.
 fn commit(raft: &mut Raft<()>, id: EntryId) {
     raft.mark_synced(raft.write_count());
     let delivery = raft.replication_tasks().next().unwrap();
@@ -112,8 +113,8 @@ fn ask(raft: &mut Raft<()>, candidate: u64, ballot: ElectionKind) -> Response {
     raft.receive(Request { from: NodeId(candidate), term: Term(2), lease: LEASE, body }).answer
 }
 
-/// Before restarting, the node may have granted a lease to the previous leader just before it
-/// learned of the current term.
+/// A restarted node must not vote for one lease period, because it may have granted a lease to the
+/// previous leader just before it learned of the current term and restarted.
 #[test]
 fn a_node_that_starts_without_a_leader_votes_for_no_node_during_one_lease() {
     for choice in [VoteChoice::Open, VoteChoice::Candidate(NodeId(3))] {
@@ -273,8 +274,8 @@ fn no_request_or_answer_causes_a_panic() {
                 id.map_or(Response::Refused, Response::Installed),
             ];
             tickets.into_iter().for_each(|it| raft.handle_response(it, answers[random.usize(..5)]));
-            // Generate only well-ordered entries, because in production the caller validates their
-            // order.
+            // Generate only entries whose terms and indexes are in a valid order, because in
+            // production the caller validates their order.
             let next = id.filter(|id| id.term <= term).and_then(|id| id.index.0.checked_add(1));
             let entry = |index| Entry { id: EntryId::new(term.0, index), payload: Payload::NoOp };
             let ballot = [ElectionKind::PreVote, ElectionKind::Vote, ElectionKind::Transfer]

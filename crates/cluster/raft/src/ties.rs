@@ -11,12 +11,17 @@ use aryavarth_topology::NodeId;
 use crate::raft::Raft;
 
 impl<D: Clone> Raft<D> {
-    /// Returns whether this node should reject the pre-vote of `rival`, because the rival is about
-    /// to grant this node's own pre-vote.
-    pub(crate) fn wins_pre_vote_tiebreak(&self, rival: NodeId, last: Option<EntryId>) -> bool {
+    /// Breaks the tie when this node and `rival` request pre-votes at the same time. Returns `true`
+    /// if this node wins, in which case it should reject the rival's request, because the rival is
+    /// about to grant this node's request.
+    pub(crate) fn wins_pre_vote_tiebreak(
+        &self,
+        rival: NodeId,
+        rival_last_entry: Option<EntryId>,
+    ) -> bool {
         let asked = self.open_pre_votes.get(&rival);
         self.node() < rival
-            && self.log().last() >= last
+            && self.log().last() >= rival_last_entry
             && asked.is_some_and(|at| self.now < *at + self.timeouts.election.start / 2)
     }
 

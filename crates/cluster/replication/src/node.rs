@@ -67,7 +67,7 @@ pub struct NodeConfig {
     /// The nodes that are known at startup.
     pub roster: PeerRegistry,
     /// The watchdog to which the node's threads report their progress. The node gives up leadership
-    /// while it detects a stall.
+    /// for as long as the watchdog detects a stall.
     pub watchdog: Arc<Watchdog>,
 }
 
@@ -76,7 +76,8 @@ pub struct Node {
     context: NodeContext,
     served: ActiveReplicas,
     groups: Mutex<BTreeMap<ShardId, Group>>,
-    /// Serializes the creation and removal of groups, so that a shard never has more than one.
+    /// Serializes the creation and removal of groups, so that a shard never has more than one
+    /// group.
     changing: tokio::sync::Mutex<()>,
     address: SocketAddr,
     stop: watch::Sender<bool>,

@@ -16,8 +16,8 @@ pub struct Signal {
 }
 
 impl Signal {
-    /// Sets the function that wakes all waiters, which must not block. Only the first call has an
-    /// effect.
+    /// Sets the function that wakes all waiters. That function must not block. Only the first call
+    /// to `set_waker` has an effect.
     pub fn set_waker(&self, wake: impl Fn() + Send + Sync + 'static) {
         let _ = self.wake.set(Box::new(wake));
     }
@@ -37,11 +37,11 @@ impl Signal {
         self.count.load(SeqCst)
     }
 
-    /// Returns whether the count differs from `seen`, and arranges for the next change to wake the
-    /// waiters.
-    pub fn has_changed(&self, seen: u32) -> bool {
+    /// Returns whether the count differs from `last_seen_count`, and arranges for the next change
+    /// to wake the waiters.
+    pub fn has_changed(&self, last_seen_count: u32) -> bool {
         self.is_awaited.store(true, SeqCst);
-        self.change_count() != seen
+        self.change_count() != last_seen_count
     }
 }
 

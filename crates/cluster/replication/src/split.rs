@@ -61,8 +61,8 @@ pub type SplitListener = Arc<dyn Fn(&BTreeSet<ShardId>) + Send + Sync>;
 /// A predicate that returns whether a key belongs to a particular shard.
 pub type KeyPredicate = Arc<dyn Fn(&[u8]) -> bool + Send + Sync>;
 
-/// A function that returns the keys that remain in a shard once the given shards are split off,
-/// ignoring any later splits known to this node.
+/// A function that takes a shard and the shards split off from it, and returns a predicate for the
+/// keys that remain. It ignores any later splits that this node knows of.
 pub type ShardExtent = Arc<dyn Fn(ShardId, &BTreeSet<ShardId>) -> KeyPredicate + Send + Sync>;
 
 /// Returns the shards that have been split off from `shard`.
@@ -91,7 +91,7 @@ pub fn build_split_batch(
     voters: &[(NodeId, String)],
 ) -> std::result::Result<WriteBatch, Error> {
     let mut all = child_shards(store, shard)?;
-    // The new shard's range ends where the shards that were split off earlier begin.
+    // The range of the new shard ends at the start of the ranges that were split off earlier.
     let behind: BTreeSet<ShardId> = all.range(into..).copied().filter(|s| *s != into).collect();
     all.insert(into);
     let mut batch = WriteBatch::new();
@@ -129,8 +129,8 @@ pub(crate) fn create_child_replicas(
                 store.split_replica(shard, into, &config)?;
             }
         } else if let Ok(Some(_)) = config {
-            // This node's replica of the new shard has since moved to other nodes, so schedule its
-            // keys for removal.
+            // This node had a replica of the new shard, but the shard has since moved to other
+            // nodes. Schedule the shard's keys for removal.
             store.mark_has_leftover_keys(into)?;
         }
     }
@@ -176,8 +176,8 @@ mod tests {
         assert_eq!(of(43).count(), 0);
     }
 
-    /// After a crash the new replica exists only if the entry that creates it is known to be
-    /// committed. Applying the entry again creates it.
+    /// After a crash during a split, the new replica exists only if the split entry is known to be
+    /// committed. Otherwise, the replica is created when the entry is applied again.
     #[test]
     fn a_crash_leaves_the_new_replica_or_makes_it_again() {
         let old = ShardId(1);

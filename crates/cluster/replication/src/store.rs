@@ -44,11 +44,12 @@ pub trait ShardData: Send + Sync + 'static {
 /// A snapshot installation in progress.
 ///
 /// Chunks may become visible immediately. If the installation is dropped or the node crashes, the
-/// chunks written so far may remain, but nothing else may have been removed, because replaying the
-/// shard's log must still produce the same records.
+/// chunks written so far may remain in the store. However, the installer must not have removed any
+/// other records by then, because replaying the shard's log must still produce the same records.
 pub trait SnapshotInstaller: Send {
-    /// Identifies the snapshot before its first chunk is written. Returns the number of its chunks
-    /// that an earlier attempt has already stored, after which the transfer resumes.
+    /// Tells the installer which snapshot is arriving. Call this before writing the first chunk.
+    /// Returns the number of chunks that an earlier attempt has already stored, so that the
+    /// transfer can resume after them.
     ///
     /// # Errors
     /// Fails if the store is not accepting writes.
@@ -80,9 +81,10 @@ pub trait NodeStore: ShardData {
     /// Returns whether this node may install a snapshot of `shard` that was taken after the shards
     /// in `split_off` were split off.
     ///
-    /// It may not if it has a replica of another shard within the snapshot's key range, because
-    /// data from before that split would overwrite newer records. The same applies while the keys
-    /// of such a replica are still being removed.
+    /// Installation is not allowed if the node has a replica of another shard within the snapshot's
+    /// key range. The snapshot then predates the split that created that shard, and would overwrite
+    /// its newer records. The same applies while the keys of such a replica are still being
+    /// removed.
     fn can_install_snapshot(&self, _shard: ShardId, _split_off: &BTreeSet<ShardId>) -> bool {
         true
     }

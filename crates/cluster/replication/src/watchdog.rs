@@ -4,14 +4,14 @@
 //! lock, or `fdatasync` can hang, while the node keeps renewing its leases and so prevents a
 //! failover. Therefore every [`Activity`] on which writes or replies depend exposes a counter of
 //! completed steps, and the [`Watchdog`] samples these counters a few times a second. If a counter
-//! stands still for longer than the limit while work is due, the server is *stalled* until the
-//! counter moves again.
+//! does not advance within the time limit although work is pending, the server is considered
+//! *stalled* until the counter advances again.
 //!
-//! The watchdog only gives the verdict. Raft hands over leadership because of it (see
-//! `raft/stepping_down.rs`), heartbeats carry it into the cluster status, and the server reports it
-//! through `/readyz` and to the service manager.
+//! The watchdog only detects a stall, and leaves the response to other components. Raft transfers
+//! leadership (see `raft/stepping_down.rs`), heartbeats propagate the stall to the cluster status,
+//! and the server reports it through `/readyz` and to the service manager.
 //!
-//! Three kinds of delay are deliberately not stalls:
+//! Three kinds of delay deliberately do not count as stalls:
 //! - **Long commands and scripts** run on pools whose counters only measure whether work gets
 //!   *started*.
 //! - **A pause of the whole process**, as during the migration of a virtual machine, also pauses
@@ -39,8 +39,9 @@ use crate::raft::timing::{Timeout, Timing};
 use crate::runtime::BootInstant;
 
 /// How long an activity on a cluster node may make no progress before it counts as stalled. The
-/// limit is short because another node can take over. It grows with `cluster-timeout` but never
-/// shrinks, because a faster network does not make disks faster.
+/// limit is short because another node can take over. Raising `cluster-timeout` extends the limit.
+/// Lowering that setting never reduces the limit below this value, because a faster network does
+/// not make disks faster.
 const NODE_LIMIT: Timeout = Timeout::from_secs(3);
 /// How long an activity on a standalone server may make no progress before it counts as stalled.
 const STANDALONE_LIMIT: Duration = Duration::from_secs(5);
@@ -63,7 +64,7 @@ pub enum Activity {
     Worker,
     /// Dispatching queued jobs to the idle threads of a thread pool.
     Jobs,
-    /// Evicting keys while writes are blocked waiting for the eviction.
+    /// Key eviction that blocked writes are waiting for.
     Eviction,
     /// The thread that answers `CHANGES`.
     Changes,
@@ -254,8 +255,8 @@ impl Watchdog {
         self.publish(&sampling.watched);
     }
 
-    /// Charges `elapsed` against the extra time granted to the current sync, and returns whether
-    /// enough was left.
+    /// Subtracts `elapsed` from the extra time that the current sync has been granted. Returns
+    /// whether any extra time remains.
     fn use_sync_allowance(&self, elapsed: Duration) -> bool {
         let millis = elapsed.as_millis() as u64;
         let subtract = |left: u64| Some(left.saturating_sub(millis));
@@ -267,8 +268,9 @@ impl Watchdog {
 
     fn publish(&self, watched: &[Watched]) {
         let before = self.current_stall();
-        // Consider every activity that is at least halfway to the limit as a possible cause. A
-        // thread that is waiting for the disk may time out slightly before the disk does.
+        // Any activity that has made no progress for at least half of the time limit may be the
+        // cause of the stall. The full limit is not required, because a thread that is waiting for
+        // the disk may reach it slightly before the disk activity does.
         let slow = watched.iter().filter(|it| it.without_progress >= self.limit / 2);
         if let Some(cause) = slow.map(|it| it.activity).min() {
             self.cause.store(cause as usize, Ordering::Relaxed);

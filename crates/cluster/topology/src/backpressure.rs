@@ -1,26 +1,27 @@
-//! Paces writes so that the apply backlog of a majority stays short.
+//! Paces writes so that a majority of the replicas have only a short backlog of entries to apply.
 //!
 //! When the backlog is at its target, writes are admitted as fast as the followers apply them.
-//! Above the target, they slow down to no less than half that rate, so that they continue even when
-//! a follower with a long backlog becomes necessary for the quorum.
+//! Above the target, writes are slowed down, but never below half that rate. They therefore
+//! continue even when a follower with a long backlog becomes necessary for the quorum.
 //!
 //! While a node is waiting to shut down, the majority is computed without it, and writes are also
-//! limited to half of the bandwidth that this majority can receive. Otherwise, it would never catch
-//! up under sustained load.
+//! limited to half of the bandwidth that this majority can receive. Otherwise, those replicas would
+//! never catch up under sustained load.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
 
 /// Number of write operations that a batch may always contain, regardless of backpressure.
 const MIN_BATCH: usize = 16;
-/// Maximum pause caused by low bandwidth. It is capped because the bandwidth measurement may
-/// include an outage.
+/// Maximum time for which writes are paused because of low bandwidth. The cap is needed because an
+/// outage during the measurement can make the bandwidth appear too low.
 const MAX_LINK_PAUSE: Duration = Duration::from_secs(2);
 
 /// The write rate limits for a shard whose followers are slow to receive or apply entries.
 #[derive(Clone, Copy, Debug)]
 pub struct Backpressure {
-    /// The estimated time that a majority needs to apply the entries that it has stored.
+    /// The estimated time that a majority of the replicas needs to apply the entries that they have
+    /// already stored.
     pub backlog: Duration,
     /// The estimated time that a majority of the replicas needs to apply one write operation.
     pub effect_time: Duration,
@@ -48,14 +49,15 @@ impl Backpressure {
     }
 
     /// Returns how long to pause after a batch with the given number of write operations and bytes.
-    pub fn delay_after_batch(self, effects: usize, bytes: u64) -> Duration {
+    pub fn delay_after_batch(self, operation_count: usize, bytes: u64) -> Duration {
         let factor = self.backlog.div_duration_f64(self.target).min(2.0);
-        let to_apply = self.effect_time.mul_f64(effects as f64 * factor);
+        let to_apply = self.effect_time.mul_f64(operation_count as f64 * factor);
         let to_send = self.rate.map_or(0.0, |rate| bytes as f64 / rate.get() as f64);
         to_apply.max(Duration::from_secs_f64(2.0 * to_send)).min(self.max_delay())
     }
 
-    /// Returns the upper limit for the accumulated pauses of all earlier batches.
+    /// Returns the maximum total delay that can build up from the pauses imposed for earlier
+    /// batches.
     pub fn max_delay(self) -> Duration {
         self.backlog.max(self.rate.map_or(Duration::ZERO, |_| MAX_LINK_PAUSE))
     }

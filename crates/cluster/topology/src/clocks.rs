@@ -10,20 +10,20 @@
 /// Two clocks agree if they differ by at most this many milliseconds.
 pub const CLOCK_TOLERANCE: u64 = 1_000;
 
-/// Returns the median of the largest group of agreeing readings, provided that the group is a
-/// majority of all `clocks`. Readings are in milliseconds from a common origin, and some clocks may
-/// have no reading.
-pub fn majority_time(readings: &[i64], clocks: usize) -> Option<i64> {
+/// Returns the median of the largest group of clock readings that agree, provided that the group
+/// includes a majority of the clocks. `clock_count` is the total number of clocks, including any
+/// that have no reading. Readings are in milliseconds from a common origin.
+pub fn majority_time(readings: &[i64], clock_count: usize) -> Option<i64> {
     let mut sorted = readings.to_vec();
     sorted.sort_unstable();
     let agreeing = |first: usize| {
         let rest = &sorted[first..];
         &rest[..rest.partition_point(|reading| reading.abs_diff(rest[0]) <= CLOCK_TOLERANCE)]
     };
-    // Break ties in favor of the earliest group, because expiring a key late does less harm than
-    // expiring it early.
+    // If several groups of agreeing clocks are equally large, choose the group with the earliest
+    // time, because expiring a key late does less harm than expiring it early.
     let largest = (0..sorted.len()).map(agreeing).rev().max_by_key(|group| group.len())?;
-    (2 * largest.len() > clocks).then(|| largest[(largest.len() - 1) / 2])
+    (2 * largest.len() > clock_count).then(|| largest[(largest.len() - 1) / 2])
 }
 
 #[cfg(test)]

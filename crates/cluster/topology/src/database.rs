@@ -62,8 +62,8 @@ impl Database {
         self.0 & STAGED != 0
     }
 
-    /// Returns the database that `SELECT number` switches to from this one. From a staged database,
-    /// the result is also staged.
+    /// Returns the database that a client of this database switches to with `SELECT number`. If
+    /// this database is staged, the returned database is staged too.
     pub fn select(self, number: Database) -> Database {
         Database(number.0 | self.0 & STAGED)
     }

@@ -93,8 +93,8 @@ pub enum Error {
     Malformed { what: &'static str, offset: usize, detail: &'static str },
 }
 
-/// Names what would lose replicas, for an error message. A data shard is reported as "each shard",
-/// because all shards lose the same number.
+/// Returns the phrase that an error message uses for the group that would lose replicas. For a data
+/// shard, this is "each shard", because all data shards lose the same number of replicas.
 fn losing(shard: ShardId) -> &'static str {
     let sharded = if shard == META_GROUP { "the meta group" } else { "each shard" };
     Mode::for_current_process().select_by_mode(sharded, "the server")

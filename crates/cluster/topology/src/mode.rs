@@ -5,9 +5,9 @@
 //! "the data" and the meta group "the member list", and they omit the routine events of the meta
 //! group, such as its elections.
 //!
-//! Code that has a topology takes the mode from there. Log lines and error texts are often written
-//! far from any topology, so they use [`Mode::for_current_process`], which the server program sets
-//! together with its log.
+//! Code that has access to a topology reads the mode from it. Code that writes log lines and error
+//! messages often has no such access, so it uses [`Mode::for_current_process`]. The server binary
+//! sets that mode when it initializes logging.
 
 use std::sync::OnceLock;
 
@@ -53,7 +53,7 @@ impl Mode {
         }
     }
 
-    /// Returns the name of a group in a message for operators.
+    /// Returns the name to use for a group in messages to operators.
     pub fn group_display_name(self, shard: ShardId) -> String {
         match (self, shard) {
             (Mode::Sharded, _) => format!("shard {shard}"),
@@ -62,7 +62,7 @@ impl Mode {
         }
     }
 
-    /// Returns whether operators see the leader, the replicas and the routine events of a group.
+    /// Returns whether a Raft group's leader, replicas and routine events are shown to operators.
     pub fn is_group_visible(self, shard: ShardId) -> bool {
         self == Mode::Sharded || shard != META_GROUP
     }
@@ -74,8 +74,8 @@ impl Mode {
     }
 }
 
-/// Returns the [name](Mode::group_display_name) of a group in the log and the errors of this
-/// process.
+/// Returns the [name](Mode::group_display_name) by which this process refers to a group in log
+/// messages and errors.
 pub fn group_name(shard: ShardId) -> String {
     Mode::for_current_process().group_display_name(shard)
 }
@@ -83,9 +83,9 @@ pub fn group_name(shard: ShardId) -> String {
 /// Logs a `tracing` event about a group, as in
 /// `log_group!(WARN, shard, %error, "replica not opened")`.
 ///
-/// A sharded cluster adds the field `shard`. A replicated server adds nothing to the events of its
-/// data. It marks those of the meta group with `about="the member list"`, and logs them at `DEBUG`
-/// instead of `INFO`.
+/// In a sharded cluster, the event gets a `shard` field. On a replicated server, events about the
+/// data group get no extra field, while events about the meta group get `about="the member list"`
+/// and are logged at `DEBUG` instead of `INFO`.
 #[macro_export]
 macro_rules! log_group {
     ($level:ident, $shard:expr, $($event:tt)+) => {{

@@ -42,8 +42,8 @@ pub enum NodeState {
     Active,
     /// The node is still running, but its replicas are being moved to other nodes.
     Draining,
-    /// The node has been offline for too long, so its replicas are rebuilt elsewhere. It may return
-    /// as long as no other node could take its place.
+    /// The node has been offline for too long, so its replicas are rebuilt elsewhere. It is allowed
+    /// to rejoin only while no other node is available to replace it.
     Gone,
 }
 

@@ -17,7 +17,7 @@ pub const INDEX_LIBRARY: &str = "aryavarth_index_";
 /// The topology setting that names the Redis server from which the cluster replicates.
 pub const REPLICA_OF_SETTING: &str = "replica-of";
 /// The key under which a standalone server records the progress of a full data replacement. It is
-/// stored in the staged counterpart of database 0.
+/// stored in the staging area for database 0.
 pub const REPLACEMENT: &[u8] = b"\0aryavarth\0replacement";
 /// The topology setting in which a cluster records the progress of a full data replacement.
 pub const REPLACEMENT_SETTING: &str = "replacement";
@@ -59,8 +59,8 @@ pub fn snapshot_progress_key(shard: ShardId) -> Vec<u8> {
     [BOOKMARK, shard.to_string().as_bytes()].concat()
 }
 
-/// Returns the reserved key that stores the newest entry whose effects may be included in a
-/// snapshot of `shard`.
+/// Returns the reserved key that stores the snapshot horizon of `shard`. The horizon identifies the
+/// newest log entry whose effects may be included in the shard's snapshot.
 pub fn snapshot_horizon_key(shard: ShardId) -> Vec<u8> {
     [HORIZON, shard.to_string().as_bytes()].concat()
 }

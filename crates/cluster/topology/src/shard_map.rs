@@ -139,8 +139,8 @@ impl ShardMap {
         )
     }
 
-    /// Iterates over the numbers of the slot ranges that a shard owns, starting with the shard's
-    /// own number.
+    /// Iterates over the numbers of the slot ranges that a shard owns. The first range has the same
+    /// number as the shard itself.
     pub fn slot_range_ids(
         &self,
         shard: ShardId,

@@ -4,8 +4,8 @@ use std::fmt::{self, Display};
 
 use crate::{ShardId, ShardMap};
 
-/// A shard together with its current slot range. The value changes when the shard is split, which
-/// makes splits detectable.
+/// A shard together with its current slot range. A split changes the range, so it can be detected
+/// by comparing two of these values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShardSlots {
     pub shard: ShardId,

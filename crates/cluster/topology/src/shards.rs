@@ -72,12 +72,12 @@ impl ShardCount {
     }
 
     /// Returns the slots in the range with the given number, or `None` if there is no such range.
-    pub fn slots_in_range(self, shard: ShardId) -> Option<RangeInclusive<u16>> {
-        if !(1..=self.0).contains(&shard.0) {
+    pub fn slots_in_range(self, range_number: ShardId) -> Option<RangeInclusive<u16>> {
+        if !(1..=self.0).contains(&range_number.0) {
             return None;
         }
         let start = |index: u16| (u32::from(index) * SLOTS / u32::from(self.0)) as u16;
-        Some(start(shard.0 - 1)..=start(shard.0) - 1)
+        Some(start(range_number.0 - 1)..=start(range_number.0) - 1)
     }
 }
 

@@ -28,8 +28,8 @@ pub struct SharedConfigEntry<T> {
     /// The topology epoch in which the value was set. Nodes reapply an entry whenever its epoch
     /// changes, even if the value is the same, which discards local overrides.
     pub epoch: u64,
-    /// For a user entry, the epoch in which a user of this name was last deleted. A node that
-    /// missed the deletion uses it to close the earlier user's connections.
+    /// If this entry is a user, the epoch in which a user with the same name was last deleted. This
+    /// lets a node that missed the deletion close the deleted user's connections.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deleted: Option<u64>,
 }

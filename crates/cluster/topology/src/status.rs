@@ -49,8 +49,8 @@ pub struct HealthSummary {
     pub problems: Vec<HealthProblem>,
     /// The shards that are currently unavailable, with the reason for each.
     pub outages: Vec<ShardOutage>,
-    /// Nodes with a data replica that is running but not yet caught up enough to stand in for
-    /// another.
+    /// Nodes that have a running data replica which still lags too far behind to take over from
+    /// another replica.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub behind: BTreeSet<u64>,
     /// The nodes to which other nodes cannot connect, each with the cause.
@@ -106,8 +106,8 @@ impl From<OutageReason> for Outage {
 #[serde(default)]
 pub struct HealthProblem {
     pub what: String,
-    /// What the operator should do, or `None` if no action is needed or another problem already
-    /// lists it.
+    /// What the operator should do. This is `None` if no action is needed, or if the same action is
+    /// already listed for another problem.
     pub action: Option<String>,
 }
 
@@ -144,12 +144,13 @@ impl ClusterStatus {
         self.shards.last().filter(|_| self.mode == crate::Mode::Replicated)
     }
 
-    /// Returns whether every shard is available, is not moving, and has all the replicas that the
-    /// active nodes can provide.
+    /// Returns whether every shard is available and fully replicated, with no move in progress. If
+    /// there are too few active nodes for full replication, a shard needs only as many replicas as
+    /// those nodes can hold.
     pub fn is_stable(&self) -> bool {
         let active = self.nodes.iter().filter(|node| node.state == "active").count();
-        // Shards keep an odd number of replicas. A two-node cluster stores only one, because with
-        // two, losing either node would stop the shard.
+        // Shards keep an odd number of replicas. A two-node cluster keeps only one replica per
+        // shard, because a shard with two replicas would become unavailable if either node failed.
         let most = if active.is_multiple_of(2) { active.saturating_sub(1) } else { active };
         let is_made =
             |shard: &ShardStatus| shard.copies.live.len() >= shard.copies.wanted.min(most);
@@ -270,7 +271,8 @@ pub enum MissingReplicaReason {
 }
 
 impl MissingReplicaReason {
-    /// Returns whether the replica is a voter that is still too far behind to stand in for another.
+    /// Returns whether the replica is a voter that is still too far behind to take over from
+    /// another replica.
     pub fn is_catching_up(self) -> bool {
         matches!(self, MissingReplicaReason::CatchingUp | MissingReplicaReason::Behind)
     }
@@ -296,7 +298,8 @@ impl fmt::Display for MissingReplicaReason {
 pub struct MissingReplica {
     pub node: u64,
     pub reason: MissingReplicaReason,
-    /// Seconds for which the replica has been missing or by which it lags, if known.
+    /// How long the replica has been missing, or how far it lags behind, in seconds. `None` if this
+    /// is unknown.
     pub seconds: Option<u64>,
 }
 

@@ -20,11 +20,11 @@ pub fn node_set(ids: &[u64]) -> NodeSet {
     ids.iter().copied().map(NodeId).collect()
 }
 
-pub fn single_node_topology(shards: u16, factor: u8) -> Topology {
+pub fn single_node_topology(shards: u16, replication_factor: u8) -> Topology {
     Topology::bootstrap(
         ClusterId(7),
         ShardCount::new(shards).unwrap(),
-        ReplicationFactor::new(factor).unwrap(),
+        ReplicationFactor::new(replication_factor).unwrap(),
         new_node(1, None),
     )
 }

@@ -21,9 +21,9 @@ pub(super) struct CoveredSegments<'a> {
     /// checkpointed index. This is safe because all of its live records are then in the part of the
     /// log that is replayed.
     pub(super) keyspaces: Vec<(Arc<KeyspaceState>, Sequence)>,
-    /// Number of range removals made before the checkpoint began. A range that is removed later may
-    /// be missing from the checkpoint, which is safe because all live records in that range are in
-    /// the part of the log that is replayed.
+    /// Number of range removals made before the checkpoint began. If a range is removed later, its
+    /// keys may be missing from the checkpoint. This is safe because all live records in that range
+    /// are then in the part of the log that is replayed.
     pub(super) removals: u64,
     before: Vec<(Arc<Segment>, CheckpointedSegment)>,
 }
@@ -70,9 +70,9 @@ impl CoveredSegments<'_> {
                 // checkpoint lacks one of their keys, that key was removed before the replayed part
                 // of the log.
                 //
-                // This includes segments that are older than the unapplied entry. The entry may
-                // have been applied earlier, when a tombstone was copied to such a segment, and
-                // become pending again after a restart.
+                // This includes segments that are older than the unapplied entry. An entry can
+                // become pending again after a restart, so it may already have been applied at the
+                // time when compaction copied a tombstone to such a segment.
                 (SegmentRole::Survivors, Some(_)) => record.replay = ReplayExtent::Whole,
                 _ => {}
             }
@@ -83,8 +83,8 @@ impl CoveredSegments<'_> {
         CoveredSegments { segments, keyspaces, removals, before }
     }
 
-    /// Returns the entries of `table` to store in the checkpoint. Entries that a write replaced
-    /// without reading their records are returned separately.
+    /// Returns the entries of `table` to store in the checkpoint. Displaced entries, which a write
+    /// replaced without reading the records that they point to, are returned separately.
     pub(super) fn table_entries(
         &self,
         index: &Index,
@@ -104,8 +104,8 @@ impl CoveredSegments<'_> {
         found.is_ok_and(|found| location.offset() < self.before[found].1.covered)
     }
 
-    /// Returns the checkpoint metadata of all current segments. Segments that existed when the
-    /// checkpoint began are described as of that time.
+    /// Returns the checkpoint metadata of all current segments. If a segment already existed when
+    /// the checkpoint began, its metadata reflects its state at that time.
     pub(super) fn segment_metadata(&self) -> Vec<CheckpointedSegment> {
         let old = self.before.iter();
         let mut records: Vec<_> = old

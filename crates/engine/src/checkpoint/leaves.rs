@@ -45,7 +45,8 @@ impl OrderedIndexSnapshot<'_> {
 
     /// Encodes one block of leaves starting at `rank`, and advances `rank` past them.
     fn block(&self, rank: &mut u64) -> Vec<u8> {
-        // Pin the epoch for one block at a time, because a checkpoint can take a long time.
+        // Pin the epoch separately for each block, so that a long checkpoint does not hold up
+        // memory reclamation.
         let guard = pin();
         let mut block = Vec::new();
         for leaf in self.snapshot.view(&guard).leaves_from(*rank) {
@@ -151,8 +152,8 @@ impl CheckpointReader<'_> {
     }
 }
 
-/// Calls `take` for each leaf in a block, after dropping the entries whose records are outside the
-/// segments in `places`.
+/// Calls `take` for each leaf in a block. Entries whose records are not covered by `places` are
+/// removed from the leaf first.
 fn for_each_leaf(
     file: &[u8],
     block: &Range<u64>,

@@ -30,7 +30,8 @@ pub(super) struct StoredIndex {
 /// The index section of a checkpoint, which is stored between the header and the segment list.
 pub(super) struct StoredIndexes {
     pub(super) indexes: Vec<StoredIndex>,
-    /// The byte range of the displaced entries in the file.
+    /// The byte range of the file that holds the displaced index entries, which writes replaced
+    /// without reading their records.
     pub(super) displaced: std::ops::Range<u64>,
     /// Number of key ranges that had been removed when the checkpoint began.
     pub(super) removals: u64,
@@ -55,8 +56,8 @@ impl Checkpoint {
     /// # Errors
     /// Returns [`Error::Corrupt`], [`Error::NewerFormat`] or [`Error::Io`] if the checkpoint is
     /// unusable. The store can always be opened without it.
-    pub fn load(disk: &dyn Disk, names: &StorePaths, store: u64) -> Result<Option<Checkpoint>> {
-        let path = names.checkpoint_path();
+    pub fn load(disk: &dyn Disk, paths: &StorePaths, store_id: u64) -> Result<Option<Checkpoint>> {
+        let path = paths.checkpoint_path();
         let file = match disk.open(&path, Access::ReadOnly) {
             Ok(file) => file,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
@@ -64,7 +65,7 @@ impl Checkpoint {
         };
         let reader = CheckpointReader { file: &*file, path: &path, length: file.length() };
         let header = reader.read_bytes(0, HEADER_LENGTH)?;
-        if header[..8] != CHECKPOINT_MAGIC || u64_at(&header, 16) != store {
+        if header[..8] != CHECKPOINT_MAGIC || u64_at(&header, 16) != store_id {
             return Err(reader.corruption_error(0, "this is not a checkpoint of this store"));
         }
         let version = u32_at(&header, 8);
@@ -88,8 +89,8 @@ impl Checkpoint {
     /// current slot and end offset. Entries that point into removed segments are skipped, because
     /// their records have been superseded or copied.
     ///
-    /// Returns the locations of covered records whose keyspace has been cleared or dropped since
-    /// the checkpoint.
+    /// Returns the locations of the records that the checkpoint covers, but whose keyspace has been
+    /// cleared or dropped since it was written.
     ///
     /// # Errors
     /// Returns [`Error::Io`] if the file can no longer be read, which leaves the indexes
@@ -171,8 +172,9 @@ impl Checkpoint {
     }
 }
 
-/// Restores an index entry that a write had replaced without reading its record. Returns `None` if
-/// the entry's hash tag does not match the key of that write, or if the entry is already present.
+/// Restores a displaced entry, which is an index entry that a write replaced without reading the
+/// record that it pointed to. Returns `None` if the entry's hash tag does not match the key of that
+/// write, or if the entry is already present.
 fn displace(
     (keyspaces, seed): (&Keyspaces, HashSeed),
     index: &Index,
@@ -192,11 +194,11 @@ fn displace(
 pub(super) type SlotRemapping = Vec<Option<(SegmentSlot, u64)>>;
 
 /// Decodes an index entry and translates its location to the segment's current slot. Returns `None`
-/// if the entry is invalid, and `Some(None)` if its record is outside the segments in `places`.
-pub(super) fn remap_entry(bits: u64, places: &SlotRemapping) -> Option<Option<Entry>> {
+/// if the entry is invalid, and `Some(None)` if its record is outside the segments in `remapping`.
+pub(super) fn remap_entry(bits: u64, remapping: &SlotRemapping) -> Option<Option<Entry>> {
     let entry = Entry::from_bits(bits)?;
     let location = entry.location();
-    match places.get(usize::from(location.slot().0)).copied().flatten() {
+    match remapping.get(usize::from(location.slot().0)).copied().flatten() {
         Some((slot, end)) if location.offset() < end => {
             Some(Some(entry.with_location(location.with_slot(slot)?)))
         }

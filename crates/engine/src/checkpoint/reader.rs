@@ -157,8 +157,13 @@ impl CheckpointReader<'_> {
         Ok(ranges)
     }
 
-    pub(super) fn checked_slice<'b>(&self, all: &'b [u8], from: u64, to: u64) -> Result<&'b [u8]> {
-        let bytes = all.get(from as usize..to as usize);
+    pub(super) fn checked_slice<'b>(
+        &self,
+        buffer: &'b [u8],
+        from: u64,
+        to: u64,
+    ) -> Result<&'b [u8]> {
+        let bytes = buffer.get(from as usize..to as usize);
         bytes.ok_or_else(|| self.corruption_error(from, "the tables end too early"))
     }
 }

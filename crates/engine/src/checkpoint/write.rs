@@ -39,9 +39,9 @@ impl Checkpointer {
     /// Writes a checkpoint like [`write_in_background`](Checkpointer::write_in_background), for a
     /// caller that already holds the maintenance lock. All records that the caller has copied must
     /// have been applied to the index.
-    pub fn write_with_lock_held(&self, survivors: &mut CompactionWriter) -> Result<()> {
+    pub fn write_with_lock_held(&self, writer: &mut CompactionWriter) -> Result<()> {
         let budget = self.options.compaction_budget / SHARE_OF_BUDGET;
-        self.write_throttled(survivors, self.throttle(budget.max(1)).with_cpu_yielding(1.0))
+        self.write_throttled(writer, self.throttle(budget.max(1)).with_cpu_yielding(1.0))
     }
 
     /// Writes a checkpoint like

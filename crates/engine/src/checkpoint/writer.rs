@@ -37,10 +37,15 @@ impl CheckpointWriter {
         if self.buffer.len() >= CHUNK { self.flush() } else { Ok(()) }
     }
 
-    pub(super) fn put_keyspace(&mut self, number: u32, tables: usize, removed: u64) -> Result<()> {
+    pub(super) fn put_keyspace(
+        &mut self,
+        number: u32,
+        table_count: usize,
+        removed: u64,
+    ) -> Result<()> {
         let mut block = Vec::with_capacity(KEYSPACE_LENGTH);
         block.extend_from_slice(&number.to_le_bytes());
-        block.extend_from_slice(&(tables as u32).to_le_bytes());
+        block.extend_from_slice(&(table_count as u32).to_le_bytes());
         block.extend_from_slice(&removed.to_le_bytes());
         let checksum = crc32c::crc32c(&block);
         block.extend_from_slice(&checksum.to_le_bytes());

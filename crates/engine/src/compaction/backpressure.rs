@@ -26,7 +26,8 @@ use crate::options::Maintenance;
 /// While writes are throttled, writers may append this fraction of the bytes that compaction
 /// reclaims. The remainder lets compaction catch up.
 const CREDITED_FRACTION: f64 = 0.75;
-/// Garbage is measured whenever the log has grown by the segment size divided by this value.
+/// The amount of garbage is measured each time the log grows by `1 / PART_OF_SEGMENT` of the
+/// segment size.
 const PART_OF_SEGMENT: u64 = 16;
 /// How often a throttled writer checks whether compaction has reclaimed enough space for it to
 /// continue.
@@ -80,8 +81,8 @@ impl GarbageLevel {
     }
 }
 
-/// Returns how many bytes throttled writers may append for each byte that compaction reads or
-/// writes while rewriting `victim`.
+/// Returns the rate at which throttled writers earn credit while `victim` is rewritten. The rate is
+/// the number of bytes that they may append per byte of compaction I/O.
 pub(super) fn write_credit_rate(survey: &SegmentSurvey, victim: &Segment) -> f64 {
     let garbage = survey.reclaimable_bytes(victim);
     let length = victim.total_record_bytes();

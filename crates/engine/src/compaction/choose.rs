@@ -31,11 +31,11 @@ pub(super) struct VictimSegment {
     pub output: OutputConstraint,
 }
 
-/// Restricts which output segment may receive the records copied from a victim.
+/// Restricts which output segment may receive the records of the segment being compacted.
 pub(super) enum OutputConstraint {
     Any,
-    /// The output must be a new segment, because the purpose of the rewrite is to let tombstones in
-    /// other segments be dropped.
+    /// The output must be a new segment. A tombstone can only be dropped once no older segment
+    /// remains, and the purpose of this rewrite is to get rid of such an old segment.
     Younger,
     /// The output must have a compression dictionary, preferably the given one.
     Compressed(Arc<Dictionary>),
@@ -71,14 +71,14 @@ impl SegmentSurvey {
         SegmentSurvey { excluded: excluded.to_vec(), ..self }
     }
 
-    /// Returns the sequence number at which the oldest segment was created. Older tombstones no
-    /// longer shadow any record.
+    /// Returns the sequence number at which the oldest segment was created. Tombstones with a lower
+    /// sequence number no longer shadow any record.
     pub fn oldest_creation_sequence(&self) -> Sequence {
         self.births[0]
     }
 
-    /// Returns the sequence number below which tombstones in `victim` can be dropped, because all
-    /// other segments were created after them.
+    /// Returns the sequence number below which tombstones in `victim` can be dropped. Such
+    /// tombstones are no longer needed because they predate every other segment.
     pub fn tombstone_gc_threshold(&self, victim: &Segment) -> Sequence {
         let twins = || self.all.iter().any(|s| s.id != victim.id && s.born == self.births[0]);
         if victim.born == self.births[0] && !twins() { self.births[1] } else { self.births[0] }
@@ -91,7 +91,8 @@ impl SegmentSurvey {
             usage.tombstones > 0 && usage.newest_tombstone < self.tombstone_gc_threshold(segment);
         let tombstones = if droppable { usage.tombstones } else { 0 };
         let garbage = usage.stale + tombstones;
-        // The segment's dictionary becomes garbage only once all of its other records are garbage.
+        // The compression dictionary counts as garbage only once all other records in the segment
+        // are garbage.
         if garbage >= segment.end().saturating_sub(segment.data_start()) {
             segment.total_record_bytes()
         } else {

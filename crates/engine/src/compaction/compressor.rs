@@ -1,14 +1,15 @@
 //! Chooses the compression dictionary for compaction output, and compresses values with it.
 //!
 //! Values are compressed only when they are copied into a segment that has a dictionary. Before
-//! each rewrite, a sample of the victim determines which dictionary the next output segment gets. A
-//! segment has only one dictionary, so switching requires a new output segment.
+//! each rewrite, a sample of the victim (the segment being compacted) determines which dictionary
+//! the next output segment gets. A segment has only one dictionary, so switching requires a new
+//! output segment.
 //!
 //! # Invariants
-//! - When disk space is low, copies use their victim's dictionary, so that they take no more space
-//!   than the originals.
-//! - A small victim never causes an output that has a dictionary to be sealed in favor of another
-//!   dictionary. Otherwise, merging small segments would create as many as it removes.
+//! - When disk space is low, copied values keep the victim's dictionary, so that they take no more
+//!   space than the originals.
+//! - If the victim is small, an output segment that has a dictionary is never sealed just to switch
+//!   to another dictionary. Otherwise, merging small segments would create as many as it removes.
 
 use std::fmt;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use crate::log::Segment;
 use crate::record::Record;
 use crate::store::contents::StoreContents;
 
-/// Minimum fraction of a segment's live bytes that compression must save to be used.
+/// A segment is compressed only if that saves at least this fraction of its live bytes.
 const MIN_SAVING: f64 = 0.2;
 /// A relative change in compression ratio of more than this indicates that the data has changed.
 const SIGNIFICANT_CHANGE: f64 = 0.1;
@@ -48,10 +49,11 @@ struct BestDictionary {
 /// How long a decision not to compress a segment remains in effect.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum SkipCompressionScope {
-    /// The decision applies to one rewrite, whose output is evaluated again later.
+    /// Compression is skipped for this rewrite only. The rewritten segment is considered for
+    /// compression again later.
     ForNow,
-    /// The decision applies until the store is closed, so a new dictionary is trained before giving
-    /// up.
+    /// The decision not to compress applies until the store is closed, so a newly trained
+    /// dictionary is tried first.
     Final,
 }
 
@@ -70,7 +72,8 @@ impl fmt::Debug for Compressor {
 
 impl Compressor {
     /// Chooses the dictionary for the records copied from `victim`. `suited` is the result of
-    /// [`find_suitable_dictionary`](Compressor::find_suitable_dictionary), if the caller already has it.
+    /// [`find_suitable_dictionary`](Compressor::find_suitable_dictionary), if the caller already
+    /// has it.
     ///
     /// # Errors
     /// Returns [`Error::Io`](crate::Error::Io) if the victim cannot be read.
@@ -111,8 +114,9 @@ impl Compressor {
         })
     }
 
-    /// Variant of [`prepare`](Compressor::prepare) for a nearly full disk. It reuses the victim's
-    /// dictionary so that the copies do not grow.
+    /// Variant of [`prepare`](Compressor::prepare) for a nearly full disk. It reuses the dictionary
+    /// of `victim`, the segment being compacted, so that the copied records are no larger than the
+    /// originals.
     pub fn select_dictionary_low_space(
         &mut self,
         victim: &Segment,
@@ -185,8 +189,8 @@ impl Compressor {
         let trained = sample
             .train_dictionary(segment_size)
             .map(|it| (sample.compression_ratio(&it), Arc::new(it)));
-        // Require a clear improvement, because each new dictionary uses memory and seals an output
-        // segment early.
+        // Switch dictionaries only for a clear improvement, because each new dictionary uses memory
+        // and forces an output segment to be sealed early.
         let limit =
             known.as_ref().map_or(f64::MAX, |(_, ratio)| ratio * (1.0 - SIGNIFICANT_CHANGE));
         let better = trained.filter(|(ratio, _)| *ratio < limit).map(|(ratio, it)| (it, ratio));

@@ -1,5 +1,6 @@
-//! A sort buffer for the live records of ordered keyspaces, which a rewrite copies last and in key
-//! order. In a store with sections, the records of all keyspaces are sorted by section first.
+//! A sort buffer for the live records of ordered keyspaces. When compaction rewrites a segment, it
+//! copies these records last, in key order. In a store with sections, the records of all keyspaces
+//! are sorted by section first.
 //!
 //! ```text
 //!  victim      [ m x c H x t a ]     x: stale; H: of a hashed keyspace
@@ -29,8 +30,9 @@ use crate::reclaim::pin;
 use crate::record::{ChecksumSalt, Header, Record, RecordKind, encode, u32_at};
 use crate::store::contents::StoreContents;
 
-/// Maximum combined key and value size, in bytes, of a record that is sorted. Larger records share
-/// few pages with their neighbors, so they are copied immediately.
+/// Compaction only sorts records whose key and value total at most this many bytes. Larger records
+/// are copied immediately. They share few pages with their neighbors, so sorting them would gain
+/// little.
 const MAX_SORTED_RECORD: usize = 4 << 10;
 /// Limits the sort buffer to a quarter of the segment size.
 const PART_OF_SEGMENT: u64 = 4;
@@ -45,7 +47,7 @@ const KEY: usize = 11;
 const START: usize = 4;
 /// Upper bound on the size in bytes of an item plus its start offset.
 const LONGEST_ITEM: usize = 3 * MAX_SORTED_RECORD;
-/// Placeholder section number for items that include the whole record.
+/// A sentinel value used in place of a section number when a buffer item contains the whole record.
 const WITH_RECORD: u16 = u16::MAX;
 /// Flag bits stored in an item's origin field.
 const IS_OF_ENTRY: u8 = 1;

@@ -58,10 +58,11 @@ use crate::throttle::Throttle;
 /// Minimum factor by which defragmenting a segment must reduce the cost of reading its records.
 const GAIN: f64 = 2.0;
 /// Minimum factor by which defragmentation must reduce the read cost while the store is busy. It is
-/// higher because waiting for more segments saves copying.
+/// higher than `GAIN`, because less data is copied overall if more segments are allowed to
+/// accumulate first.
 const BUSY_GAIN: f64 = 4.0;
-/// Maximum number of segments in one job. This bounds the extra disk space and keeps individual
-/// reads large.
+/// Maximum number of segments in one job. The limit bounds the extra disk space that a job needs,
+/// and keeps individual reads large.
 const MAX_SOURCES: u64 = 32;
 /// An idle store may seal the active segment early in order to defragment it, once the segment is
 /// at least `1 / PART_OF_SEGMENT` full.
@@ -71,8 +72,8 @@ const PART_OF_SEGMENT: u64 = 16;
 const MAX_PASSES: u64 = 16;
 
 /// Returns the fixed cost of one disk request, expressed as the bytes that could be transferred in
-/// the same time. The cost is scaled down for small segments, so that a whole segment is always
-/// worth several requests.
+/// the same time. The cost is scaled down for small segments, so that transferring a whole segment
+/// always costs as much as several requests.
 fn request_cost(options: &Options) -> u64 {
     (options.segment_size / 4).min(64 << 10)
 }
@@ -92,7 +93,7 @@ pub struct Defragmenter {
     has_sorted: bool,
     /// The segments considered by the last plan, and whether each was sealed.
     planned: Vec<(SegmentId, bool)>,
-    /// The reduction in read cost that the last plan required, as a factor.
+    /// The minimum factor by which the last plan had to reduce the read cost.
     planned_gain: f64,
     /// The newest log segment to consider. Later ones are ignored.
     newest: Option<SegmentId>,
@@ -271,8 +272,8 @@ impl Defragmenter {
         throttle: &mut Throttle<'_>,
     ) -> Result<Option<Job>> {
         let step = merge.step(compactor, survivors, throttle);
-        // Discard unwritten copies, because they are only valid at their intended offset in the
-        // current output segment.
+        // Discard any copied records that are still buffered. Each was encoded for a specific
+        // offset in the current output segment, and would be invalid anywhere else.
         survivors.discard_buffer();
         if let Ok(ControlFlow::Continue(copied)) = step {
             self.merged += copied;

@@ -23,7 +23,8 @@ use crate::store::write::deadline::DeadlineRecordInfo;
 pub(super) enum RecordDisposition {
     /// Copy the record unchanged.
     Keep,
-    /// Copy the record with a newer deadline. The copy replaces the `Deadline` record that set it.
+    /// Copy the record, giving it the deadline from a later `Deadline` record. The copy then
+    /// replaces that `Deadline` record.
     KeepUntil(DeadlineRecordInfo),
     /// Replace the record with a tombstone.
     KeepAsTombstone,
@@ -61,8 +62,9 @@ impl OriginTracker {
     ///
     /// The skipped data may have included the first record of a batch, which identifies the kind of
     /// batch. The remaining records are assumed to belong to a replicated log entry, because the
-    /// tombstones of a truncated entry must not be kept. The assumption is harmless otherwise,
-    /// since other tombstones in such a segment shadow nothing (see [`can_discard_corrupt_range`]).
+    /// tombstones of a truncated entry must not be kept. A wrong assumption is harmless, since the
+    /// other tombstones in such a segment no longer hide any older record (see
+    /// [`can_discard_corrupt_range`]).
     pub(super) fn skip_corruption(&mut self) {
         self.current = RecordOrigin::Entry;
     }
@@ -106,8 +108,10 @@ pub(super) fn decide_disposition(
     location: Location,
     floor: Sequence,
 ) -> Result<RecordDisposition> {
-    // These records are never copied: a segment is only rewritten once its log entries are no
-    // longer needed and newer states exist elsewhere, and the output has its own dictionary.
+    // These kinds of records are never copied. A segment is rewritten only after its `Entry`
+    // records are no longer needed and its `State` records have been superseded by newer ones in
+    // other segments. The `Dictionary` record is not needed either, because the output segment has
+    // its own.
     if matches!(record.kind, RecordKind::Entry | RecordKind::State | RecordKind::Dictionary) {
         return Ok(RecordDisposition::Drop);
     }

@@ -1,8 +1,8 @@
 //! Rewrites a segment incrementally when the disk is too full to hold a copy of all of its live
 //! records.
 //!
-//! The victim is processed from its end and truncated after each part, which frees the space for
-//! the next part.
+//! The segment (the victim) is processed in parts, starting from its end. It is truncated after
+//! each part, which frees the space for the next part.
 //!
 //! ```text
 //!  victim      [ a x b x │ c x x d ]     1. copy and sync the live records of the last part
@@ -65,7 +65,8 @@ impl CompactionWriter {
         compactor: &Compactor,
         VictimSegment { segment: victim, output }: &VictimSegment,
     ) -> Result<Option<u64>> {
-        // If the segment cannot be truncated afterward, copying would only use up the disk reserve.
+        // Fail early if the segment cannot be truncated after its records are copied. Copying would
+        // then use up the disk reserve without freeing any space.
         if !compactor.segments.may_truncate(victim) || !reclaim::wait_for_slow_readers() {
             return Err(Error::DiskFull { path: victim.path.clone() });
         }
@@ -162,11 +163,12 @@ impl CompactionWriter {
 
 /// Returns how many bytes of a segment can be rewritten in the next step.
 ///
-/// An unfinished step frees no space. The step must therefore fit on the disk even if all of its
-/// records are live and concurrent writes use all the space that they are allowed.
+/// A step frees space only when it finishes, so it must not run out of space midway. Its output
+/// must fit on the disk even if all of the records are live and concurrent writes use up their
+/// whole allowance.
 fn space_for_a_part(compactor: &Compactor) -> u64 {
-    // Even if the disk reserve cannot be fully restored, it absorbs the space that the previous
-    // part freed.
+    // Return the space that the previous step freed to the disk reserve. Errors are ignored,
+    // because the reserve takes that space even if it cannot be refilled completely.
     let _ = compactor.segments.replenish_disk_reserve(0);
     // Leave a margin for file system overhead.
     (compactor.segments.reserve.guaranteed_compaction_bytes() / 4 * 3).max(MIN_PART_BYTES)
@@ -311,12 +313,13 @@ mod tests {
         let first = segments.all().remove(0);
         let copy = first.path.with_extension("copy");
         let content = disk.contents(&first.path);
-        // Another process may create such a hard link while compaction is copying the records.
+        // Create a hard link to the segment, as another process might while compaction is copying
+        // the records.
         disk.hard_link(&first.path, &copy).unwrap();
         segments.cut(&first, HEADER_LENGTH).unwrap();
         assert!(disk.contents(&copy) == content);
         disk.remove(&copy).unwrap();
-        // Readers in other tests of this process may delay the truncation.
+        // Retry, because readers in other tests running in this process may delay the truncation.
         let is_truncated = |_| {
             segments.cut(&first, HEADER_LENGTH).unwrap();
             disk.contents(&first.path).len() as u64 == HEADER_LENGTH

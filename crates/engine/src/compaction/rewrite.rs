@@ -21,7 +21,7 @@ use crate::record::Record;
 use crate::store::contents::StoreContents;
 use crate::throttle::Throttle;
 
-/// How long compaction ignores a segment that the device could not read.
+/// How long compaction skips a segment after the device has failed to read it.
 pub(super) const UNREADABLE_RETRY_DELAY: Duration = Duration::from_secs(600);
 
 impl CompactionWriter {
@@ -37,8 +37,8 @@ impl CompactionWriter {
         let holds = victim.segment.total_value_holds();
         self.missed = false;
         if !victim.segment.is_compactable() {
-            // Skip the segment, because a concurrent write has pinned one of its values since it
-            // was chosen for compaction.
+            // A concurrent write pinned a value in this segment after the segment was chosen for
+            // compaction, so skip it.
             return Ok(());
         }
         let StoreContents { segments, keyspaces, .. } = &*compactor.contents;
@@ -66,19 +66,21 @@ impl CompactionWriter {
             ));
             rewritten = Ok(None);
         }
-        // Discard unwritten copies, because they are only valid at their intended offset in the
-        // current output segment.
+        // Discard any copied records that are still buffered. Each was encoded for a specific
+        // offset in the current output segment, and would be invalid anywhere else.
         self.discard_buffer();
         if matches!(rewritten, Err(Error::DiskFull { .. })) && self.is_output_unused() {
             self.close_output(&compactor.segments)?;
         }
         if let Some(copied) = rewritten? {
             if victim.segment.total_value_holds() != holds || self.missed {
-                // Keep the segment, because a new reference to one of its values may have been
-                // missed. The next rewrite will have little to copy.
+                // Keep the segment, because a write may have created a reference to one of its
+                // values that this rewrite did not see. Rewriting the segment again later is cheap,
+                // since little remains to be copied.
                 return self.make_durable(compactor);
             }
-            // Nothing in the segment is needed any more, even if its removal fails.
+            // Mark the whole segment as stale before removing it. None of its records is needed any
+            // more, even if the removal fails.
             let stale = victim.segment.usage().stale;
             victim
                 .segment
@@ -216,8 +218,8 @@ impl Rewrite<'_> {
                 None => read_into(victim, offset, &mut content)?,
             };
             // Check again whether to keep the record, because its key may have changed since the
-            // scan. The check also provides the creation sequence number for a new output segment,
-            // which must be up to date.
+            // scan. The check also provides an up-to-date sequence number, which is needed as the
+            // creation sequence number if a new output segment is started.
             let from = victim.location(offset);
             self.copy(&record, CopyDecision::for_record(compactor, &record, origin, from, floor)?)?;
             if self.end_step_if_due()?.is_break() {

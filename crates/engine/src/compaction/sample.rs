@@ -35,7 +35,8 @@ const PART_OF_TRAINING: usize = 16;
 /// Minimum size in bytes of a trained dictionary. Below this size, the beginning of a value serves
 /// as the dictionary instead.
 const SHORTEST_TRAINED: usize = 512;
-/// Values are split into pieces of this length for training, which needs many samples.
+/// Values are split into pieces of this many bytes, because dictionary training needs a large
+/// number of samples.
 const PIECE: usize = 4 << 10;
 
 /// Returns whether compaction should try to compress a record's value. Ordered keyspaces are

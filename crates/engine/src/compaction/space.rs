@@ -13,8 +13,9 @@ use crate::replicated::ReplicatedLogsGuard;
 /// When disk space is low, an open segment is sealed once more than `1 / STALE_PART` of it is
 /// garbage.
 const STALE_PART: u64 = 64;
-/// Minimum bytes of garbage for sealing a segment early in a replicated store. Retained log entries
-/// can delay its removal for a long time, and every additional segment occupies a disk block.
+/// In a replicated store, a segment is sealed early only if it contains at least this many bytes of
+/// garbage. Sealing has a cost, because every additional segment occupies a disk block, and
+/// retained log entries can delay a segment's removal for a long time.
 const MIN_GARBAGE_WITH_ENTRIES: u64 = 4 << 10;
 /// Maximum number of times a write frees space and retries, in case a concurrent compaction keeps
 /// taking that space.
@@ -73,9 +74,11 @@ impl Compactor {
     }
 
     /// Frees space if the disk is nearly full. In space-saving mode, it also makes room for the
-    /// next checkpoint, because startup without one needs memory for every tombstone in the log.
+    /// next checkpoint, because starting up without a checkpoint requires memory for every
+    /// tombstone in the log.
     pub fn maintain_free_space(&self) {
-        // Applying a replicated entry creates garbage without extending a segment.
+        // Refresh the disk reserve's quotas here, because applying a replicated entry can create
+        // garbage without extending any segment.
         self.segments.reserve.set_quotas(self.segments.shares(0));
         let is_backlogged = || self.segments.reserve.fullness() == DiskFullness::Backlogged;
         if is_backlogged() {
@@ -166,8 +169,8 @@ impl Compactor {
                 return Ok(ReclaimOutcome::Blocked);
             }
         }
-        // First check the records whose index entries were replaced without being read, because
-        // most of them turn out to be stale.
+        // First verify the records whose index entries were replaced by writes that did not read
+        // them. Most of these records turn out to be stale, so their space can be reclaimed.
         let _ = blind::verify_all_blind_writes(&self.segments, &self.contents.keyspaces);
         let Some(mut survivors) = self.maintenance.lock_with_timeout() else {
             return Ok(ReclaimOutcome::Blocked);
@@ -189,11 +192,13 @@ impl Compactor {
         if self.replicas.is_in_use() {
             ReplicatedLogsGuard::new(&self.contents, self.log_end.lock(), &self.replicas)
                 .ensure_shard_states_written();
-            // No log segment may be rewritten until the newest replication states are durable, and
-            // nothing else syncs them while writes are being rejected or delayed.
+            // Sync now, because compaction may not rewrite a log segment until the newest
+            // replication state records are durable. Nothing else would sync those records while
+            // writes are being rejected or delayed.
             self.syncer.sync()?;
         }
-        // The second pass can drop tombstones that were needed for older segments.
+        // Make two passes. Once the first has rewritten the older segments, the second can drop the
+        // tombstones that were only needed to shadow their records.
         for _ in 0..2 {
             let pass = self.rewrite_until(effort, &mut is_done)?;
             if pass != ReclaimOutcome::Over {
@@ -214,8 +219,8 @@ impl Compactor {
         effort == CompactionGoal::ForRemoves && !self.segments.reserve.is_worth_compacting()
     }
 
-    /// Releases the disk space of deleted segments, which requires waiting first for readers of the
-    /// segment and then for readers of its file.
+    /// Releases the disk space of deleted segments. This waits in two stages: first for threads
+    /// that still use a deleted segment, and then for threads that still use its file.
     pub(super) fn reclaim_deleted_files(&self) {
         self.free_after(reclaim::wait_for_readers);
     }

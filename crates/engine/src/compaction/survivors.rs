@@ -26,7 +26,8 @@ use crate::store::write::deadline::DeadlineRecordInfo;
 
 /// Number of bytes of copied records to buffer before flushing them.
 pub(super) const STEP_BYTES: usize = 256 << 10;
-/// Maximum number of index entries updated per acquisition of the index lock, which blocks writers.
+/// Maximum number of index entries to update each time the index lock is taken. The lock must be
+/// held only briefly, because it blocks writers.
 const SWAPS_PER_LOCK: usize = 64;
 
 /// Writes the records that survive compaction. The output segment stays open between runs, so that
@@ -43,9 +44,9 @@ pub struct CompactionWriter {
     /// Whether a key was updated while compaction was copying its value. The update may still refer
     /// to the original value, so the old segment cannot be removed yet.
     pub(super) missed: bool,
-    /// The position of a segment tail that has been copied, but could not be truncated because a
-    /// reader was using it. Remembering it keeps the next attempt from wasting reserved disk space
-    /// on copying the same tombstones again.
+    /// The position of a segment tail that was copied but could not be truncated, because a reader
+    /// was still using it. The next attempt uses this to avoid copying the same tombstones again,
+    /// which would waste reserved disk space.
     pub(super) copied_tail: Option<(SegmentId, u64)>,
     pub(super) compressor: Compressor,
 }
@@ -111,8 +112,8 @@ struct PendingRelocation {
     sequence: Sequence,
     kind: RecordKind,
     expires: bool,
-    /// The length of the record at `old`, if that is a `Deadline` record whose deadline was merged
-    /// into the copy.
+    /// If the record at `old` is a `Deadline` record, and its deadline was merged into the copied
+    /// value, this is the length of that record.
     newer: Option<u64>,
 }
 
@@ -345,8 +346,8 @@ impl CompactionWriter {
 }
 
 /// Persists the commit index of each replicated log if the store contains `Deadline` records.
-/// Recovery applies entries only up to that index, so an outdated index could resurrect an older
-/// `Deadline` record whose value compaction has removed.
+/// Recovery applies entries only up to that index, so an outdated commit index could bring back an
+/// older `Deadline` record. That record may point to a value that compaction has since removed.
 fn store_commits(
     Compactor { contents, segments, log_end, replicas, .. }: &Compactor,
 ) -> Result<()> {
@@ -358,17 +359,17 @@ fn store_commits(
     Ok(())
 }
 
-/// Points the index at the copies in `moves`, which all belong to one keyspace and are encoded in
-/// `written`. Returns whether this succeeded for every record that was merged with a newer
-/// deadline.
+/// Updates the index to point to the record copies in `moves`. The copies all belong to one
+/// keyspace, and `written` holds their encoded bytes. Some copies merge a value with a newer
+/// deadline, and the result says whether the update succeeded for all of those.
 fn swap(
     contents: &StoreContents,
     output: &ActiveSegment,
     moves: &[PendingRelocation],
     written: &[u8],
 ) -> bool {
-    // Look up the keys before locking the index, so that their slots are already in the CPU cache
-    // while writers wait.
+    // Look up the keys before locking the index. This loads their slots into the CPU cache, which
+    // shortens the time for which the lock blocks writers.
     let guard = pin();
     let Some(keyspace) = contents.keyspaces.get(moves[0].keyspace, &guard) else {
         // The keyspace was dropped since the records were copied.
@@ -404,8 +405,8 @@ fn swap(
                     contents.segment(entry.old, &guard).add_stale_bytes(length);
                 }
             }
-            // The key has been overwritten or removed since the decision, so the copy is already
-            // stale.
+            // The key has been overwritten or removed since compaction decided to copy its record,
+            // so the copy is already stale.
             RecordKind::Set | RecordKind::Deadline => {
                 output.segment.add_stale_bytes(entry.length);
                 all_merged &= entry.newer.is_none();

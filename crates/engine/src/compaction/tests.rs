@@ -59,7 +59,8 @@ fn compaction_terminates_despite_a_faster_writer_and_the_next_run_catches_up() {
     let mut rewritten = 0;
     let outrun = |_| {
         rewritten += 1;
-        // The second pass also rewrites what was written during the first.
+        // The limit allows for compaction's second pass, which also rewrites the segments that were
+        // written during the first.
         assert!(rewritten <= 10 + 20, "compaction chases the writer");
         fill_segments(2);
     };
@@ -167,10 +168,12 @@ fn an_unreadable_segment_does_not_block_compaction() {
     assert_eq!(store.get(key(199)).unwrap().as_deref(), Some(&b"first <199>"[..]));
 }
 
-/// Checks that a corrupt record is not dropped while it shadows an older value. `hide` shadows key
-/// 7, and the last occurrence of `bytes` is then corrupted while the older segment cannot be
-/// rewritten. Returns the number of corrupt ranges that remain after that segment has been
-/// rewritten.
+/// Checks that a corrupt record is not dropped while it shadows an older value.
+///
+/// `hide` must write a record that shadows the value of key 7. The test then corrupts the last
+/// occurrence of `bytes` in the log, and temporarily prevents compaction from rewriting the segment
+/// with the older value. Returns the number of corrupt ranges that remain once that segment has
+/// been rewritten.
 fn corrupt_shadowing_record(hide: impl Fn(&SimDisk, &KvStore), bytes: &[u8]) -> usize {
     let disk = SimDisk::new();
     let store = written(&disk);
@@ -190,7 +193,8 @@ fn corrupt_shadowing_record(hide: impl Fn(&SimDisk, &KvStore), bytes: &[u8]) -> 
     disk.flip_bit(&old, place, 0);
     assert!(matches!(reread(&disk), Err(Error::Corrupt { .. })));
     for _ in 0..2 {
-        // Compact twice, because the corrupt segment may be examined before the older one is gone.
+        // Compact twice, because the first pass may reach the corrupt segment before it has removed
+        // the segment that holds the older value.
         store.contents().segments.all().iter().for_each(|segment| segment.resume_compaction());
         store.compact().unwrap();
     }

@@ -24,8 +24,8 @@ use crate::record::{
 const PAGE: usize = 4 << 10;
 /// Both copies of the dictionary end before this offset in the segment.
 const END: u64 = 64 << 10;
-/// Minimum segment size for placing the two copies on separate pages. In smaller segments, the
-/// padding would outweigh the savings.
+/// Minimum segment size at which padding is added to put the two copies of the dictionary on
+/// separate pages. In smaller segments, the padding would outweigh the savings from compression.
 const PADDED_FROM: u64 = 64 << 10;
 
 pub struct Dictionary {
@@ -58,11 +58,14 @@ impl Dictionary {
     }
 
     /// Loads the segment's dictionary, if it contains an intact copy. Identical dictionaries are
-    /// deduplicated through `known`.
+    /// deduplicated through `loaded_dictionaries`.
     ///
     /// # Errors
     /// Returns [`Error::Io`](crate::Error::Io) if a read fails and neither copy could be loaded.
-    pub fn load(segment: &Segment, known: &mut HashMap<u64, Arc<Dictionary>>) -> Result<()> {
+    pub fn load(
+        segment: &Segment,
+        loaded_dictionaries: &mut HashMap<u64, Arc<Dictionary>>,
+    ) -> Result<()> {
         let file = segment.file();
         let mut scanner = Scanner::new(segment, &*file, HEADER_LENGTH, file.length().min(END));
         scanner.skip_unreadable_pages();
@@ -77,11 +80,11 @@ impl Dictionary {
                     let is_equal =
                         |it: &&Arc<Dictionary>| it.key_length == key.len() && *it.bytes == *value;
                     let hash = xxh3_64(value);
-                    let equal = known.get(&hash).filter(is_equal).cloned();
+                    let equal = loaded_dictionaries.get(&hash).filter(is_equal).cloned();
                     if let Some(it) =
                         equal.or_else(|| Self::with_key(key.len(), value).map(Arc::new))
                     {
-                        known.insert(hash, Arc::clone(&it));
+                        loaded_dictionaries.insert(hash, Arc::clone(&it));
                         segment.dictionary.get_or_init(|| it);
                     }
                     return Ok(());

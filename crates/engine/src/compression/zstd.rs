@@ -61,16 +61,17 @@ impl Decoder {
         DDict::try_create(dictionary).map(Decoder)
     }
 
-    /// Decompresses a value. Returns `None` unless the result is exactly `length` bytes long.
-    pub fn decompress(&self, compressed: &[u8], length: usize) -> Option<Vec<u8>> {
-        // Copying also keeps zstd from reading a memory mapping, whose contents turn into zeros if
-        // the device fails.
+    /// Decompresses a value. Returns `None` unless the result is exactly `expected_length` bytes
+    /// long.
+    pub fn decompress(&self, compressed: &[u8], expected_length: usize) -> Option<Vec<u8>> {
+        // Prepending the magic number copies the data. This also keeps zstd from reading directly
+        // from a memory mapping, whose contents turn into zeros if the device fails.
         let frame = [&MAGIC, compressed].concat();
         let mut context = CONTEXT.try_with(Cell::take).ok().flatten().unwrap_or_default();
-        let mut value = Vec::with_capacity(length);
+        let mut value = Vec::with_capacity(expected_length);
         let written = context.decompress_using_ddict(&mut value, &frame, &self.0);
         let _ = CONTEXT.try_with(|kept| kept.set(Some(context)));
-        (written == Ok(length)).then_some(value)
+        (written == Ok(expected_length)).then_some(value)
     }
 }
 

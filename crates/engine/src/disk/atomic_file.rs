@@ -71,7 +71,8 @@ pub(crate) fn try_replace_file(
         UpdateFailure::from_atomic_step_error(Error::io("rename", &temporary, error))
     })?;
     let directory = path.parent().unwrap_or(Path::new(""));
-    // The rename may have reached the disk even if this sync fails.
+    // If this sync fails, the outcome is in doubt, because the rename may have reached the disk
+    // anyway.
     let synced = disk.sync_directory(directory);
     synced.map_err(|error| UpdateFailure::InDoubt(Error::io("sync", directory, error)))
 }
@@ -91,7 +92,8 @@ fn write_new(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> std::result::Result<
         .map_err(|error| unchanged("create", error))?;
     file.allocate(length).map_err(|error| unchanged("extend", error))?;
     file.write_at(0, bytes).map_err(|error| unchanged("write", error))?;
-    // A device that cannot sync this file may lose other data too.
+    // Treat a failed sync as more serious than the errors above, because a device that cannot sync
+    // this file may have lost other data too.
     file.sync()
         .map_err(|error| UpdateFailure::from_atomic_step_error(Error::io("sync", path, error)))
 }

@@ -63,15 +63,16 @@ impl Mapping {
         Mapping::register(memory, Protection::Read)
     }
 
-    /// Maps `length` bytes of `file`, which may be shorter, for reading and writing.
+    /// Maps `length` bytes of `file` for reading and writing. The file may be shorter than the
+    /// mapping.
     pub(super) fn writable(file: &impl AsRawFd, length: usize) -> io::Result<Mapping> {
         let memory = MmapOptions::new().len(length).map_raw(file.as_raw_fd())?;
         Mapping::register(memory, Protection::ReadWrite)
     }
 
     fn register(memory: MmapRaw, protection: Protection) -> io::Result<Mapping> {
-        // SAFETY: the range is a whole new mapping, which only `memory` can unmap; `registration`
-        // is dropped before it.
+        // SAFETY: the range covers exactly one newly created mapping, which stays mapped until
+        // `memory` is dropped. `registration` is dropped before `memory`.
         let registration =
             unsafe { FaultRegistration::new(memory.as_ptr() as usize, memory.len(), protection) }?;
         Ok(Mapping { registration, memory, protection })
@@ -123,7 +124,8 @@ impl Mapping {
         true
     }
 
-    /// Starts reading the pages of the range into memory, even if the mapping is advised as random.
+    /// Starts reading the pages of the range into memory, even if the kernel was advised that the
+    /// mapping is accessed randomly.
     ///
     /// # Panics
     /// If the range is not inside the mapping.

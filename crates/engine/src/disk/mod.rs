@@ -129,8 +129,9 @@ pub trait Disk: Send + Sync + Debug {
     /// Returns [`LockError::Held`] if another process or another open store holds the lock.
     fn lock(&self, path: &Path) -> Result<Box<dyn DiskLock>, LockError>;
     /// Takes a shared lock on a file without creating or writing anything. Several readers can hold
-    /// it, but it excludes [`lock`](Disk::lock). If the file is missing, as in a copy of a store,
-    /// its directory is locked instead, which does not exclude a writer that starts later.
+    /// the lock at once, but it conflicts with [`lock`](Disk::lock). If the file is missing, as in
+    /// a copy of a store, its directory is locked instead. That does not prevent a writer from
+    /// opening the store later.
     ///
     /// # Errors
     /// Returns [`LockError::Held`] if a writer holds the lock.
@@ -192,9 +193,9 @@ pub trait DiskFile: Send + Sync + Debug {
         None
     }
 
-    /// Borrows a range from the memory mapping for as long as the file is open, or returns `None`
-    /// if it is not mapped. This succeeds even after a fault, in which case parts of the range may
-    /// read as zeros.
+    /// Borrows a byte range from the file's memory mapping, or returns `None` if the range is not
+    /// mapped. The slice remains valid for as long as the file is open. This succeeds even after a
+    /// page has failed to load, in which case parts of the range may read as zeros.
     fn lend(&self, _offset: u64, _length: usize) -> Option<&[u8]> {
         None
     }

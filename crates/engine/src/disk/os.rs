@@ -67,9 +67,9 @@ impl OsDisk {
 }
 
 impl OsDisk {
-    /// Syncs `parent`, in case the process that created a directory in it was killed before doing
-    /// so. A permission error is ignored, because it means that an administrator created the
-    /// directory earlier.
+    /// Syncs `parent`, because an earlier process may have created a directory in it and been
+    /// killed before it could sync. A permission error is ignored, because it means that an
+    /// administrator created the directory earlier.
     fn sync_parent(&self, parent: &Path) -> io::Result<()> {
         match self.sync_directory(parent) {
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
@@ -139,15 +139,16 @@ impl Disk for OsDisk {
         self.sync_directory(parent)
     }
 
-    /// Uses the owner of the nearest existing ancestor if the directory does not exist yet, because
-    /// that user will own it.
+    /// If the directory does not exist yet, this checks the owner of its nearest existing ancestor,
+    /// because that user will also own the new directory.
     fn other_owner(&self, directory: &Path) -> Option<u32> {
         if !rustix::process::geteuid().is_root() {
             return None;
         }
         let directory = std::path::absolute(directory).ok()?;
         let existing = directory.ancestors().find_map(|path| fs::metadata(path).ok());
-        // If a regular file is in the way, that is reported by a separate error.
+        // Ignore a path component that is a regular file instead of a directory. That problem is
+        // reported by a separate error.
         let directory = existing.filter(fs::Metadata::is_dir)?;
         Some(directory.uid()).filter(|user| *user != 0)
     }

@@ -17,8 +17,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use crate::ids::{KeyspaceNumber, Location, UnixMillis};
 use crate::index::{TableNumber, Tag};
 
-/// How far ahead deadlines are tracked, in milliseconds. This is longer than a full sweep of the
-/// default keyspace takes.
+/// How far ahead deadlines are tracked, in milliseconds. The value exceeds the duration of a full
+/// sweep of the default keyspace.
 const HORIZON: u64 = 32_000;
 /// Granularity with which deadlines are grouped, in milliseconds.
 const TICK: u64 = 64;
@@ -30,8 +30,8 @@ const MAX_KEYS: u64 = 1 << 20;
 pub enum ExpiringKey {
     /// A key in a hashed keyspace, identified by its hash, which other keys may share.
     Hashed { keyspace: KeyspaceNumber, table: TableNumber, tag: Tag },
-    /// A key in an ordered keyspace, identified by its record. If compaction moves the record, only
-    /// the sweep can find the key.
+    /// A key in an ordered keyspace, identified by the location of its record. If compaction moves
+    /// the record, this location becomes stale and the key is left to the background expiry sweep.
     Ordered { keyspace: KeyspaceNumber, location: Location },
 }
 
@@ -48,8 +48,8 @@ pub enum ExpiredKeyRemovalMode {
 #[derive(Debug, Default)]
 pub struct ExpirySchedule {
     max_keys: usize,
-    /// The latest deadline that is currently tracked. It stays 0 without background threads,
-    /// because nothing would drain the queue.
+    /// Keys are queued only if they expire no later than this time. If the store has no background
+    /// threads, the value stays 0, because nothing would drain the queue.
     noted_until: AtomicU64,
     is_paused: AtomicBool,
     keys: Mutex<Keys>,
@@ -95,20 +95,21 @@ impl ExpirySchedule {
         }
     }
 
-    /// Removes and returns up to `most` keys whose deadlines have passed.
-    pub fn take_due_keys(&self, now: UnixMillis, most: usize) -> Vec<ExpiringKey> {
+    /// Removes and returns up to `max_keys` keys whose deadlines have passed.
+    pub fn take_due_keys(&self, now: UnixMillis, max_keys: usize) -> Vec<ExpiringKey> {
         self.noted_until.store(now.0 + HORIZON, Ordering::Relaxed);
-        // Wait one extra tick, because a key is queued before its write is applied to the index.
+        // Wait one extra tick before treating a key as due. A key is queued here before its write
+        // is applied, so it may not be in the index yet.
         let first_later = (now.0 / TICK).saturating_sub(1);
         let mut due = Vec::new();
         let mut keys = self.keys();
         let Keys { by_tick, count } = &mut *keys;
-        while due.len() < most
+        while due.len() < max_keys
             && let Some(mut tick) = by_tick.first_entry()
             && *tick.key() < first_later
         {
             let waiting = tick.get_mut();
-            let left = waiting.len().saturating_sub(most - due.len());
+            let left = waiting.len().saturating_sub(max_keys - due.len());
             due.extend(waiting.drain(left..));
             if left == 0 {
                 tick.remove();
@@ -119,7 +120,8 @@ impl ExpirySchedule {
     }
 
     fn keys(&self) -> MutexGuard<'_, Keys> {
-        // Ignore lock poisoning, because a panic can only lose hints.
+        // Ignore lock poisoning. The scheduled keys are only hints, so it is harmless if a panic
+        // loses some of them.
         self.keys.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -1,4 +1,5 @@
-//! Reports the deadlines of keys, so that a server knows when no key can expire.
+//! Notifies a server of key deadlines, so that it can determine the periods in which no key will
+//! expire.
 
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -6,8 +7,8 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use crate::ids::UnixMillis;
 
-/// Receives the deadlines that writes set and that the expiry sweep finds. Implementations must not
-/// call back into the store.
+/// An observer that is told a key's deadline when a write sets it or the expiry sweep encounters
+/// it. Implementations must not call back into the store.
 pub trait DeadlineWatcher: Debug + Send + Sync {
     /// Called when `key` has, or is about to be given, this deadline.
     fn found(&self, key: &[u8], deadline: UnixMillis);
@@ -58,9 +59,9 @@ impl DeadlineNotifier {
 
     /// Notifies the watcher that the expiry sweep has finished a full pass. Does nothing if the
     /// pass began before the previous notification, or before the watcher was installed.
-    pub fn notify_sweep_finished(&self, began_in: SweepPeriod) {
+    pub fn notify_sweep_finished(&self, start_period: SweepPeriod) {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
-        if state.period == began_in {
+        if state.period == start_period {
             state.period.0 += 1;
             state.watcher.iter().for_each(|watcher| watcher.swept());
         }

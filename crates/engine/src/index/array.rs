@@ -43,9 +43,9 @@ pub struct OccupiedSlot<'a> {
 
 impl BucketArray {
     /// Creates an empty array with the given number of buckets.
-    pub fn new(buckets: usize) -> BucketArray {
-        assert!(buckets > 0, "a search needs a bucket to start at");
-        BucketArray { lines: AlignedBuckets::new(buckets), marks: RcuCell::empty() }
+    pub fn new(bucket_count: usize) -> BucketArray {
+        assert!(bucket_count > 0, "a search needs a bucket to start at");
+        BucketArray { lines: AlignedBuckets::new(bucket_count), marks: RcuCell::empty() }
     }
 
     #[inline]

@@ -46,8 +46,8 @@ impl<'a> Bucket<'a> {
         Bucket(slots)
     }
 
-    /// Loads a copy of the slots. The copy is not atomic, but no slot is older than what the caller
-    /// has already observed.
+    /// Returns a copy of the bucket's slots. The copy is not an atomic snapshot, but each slot's
+    /// value is at least as recent as any value that the caller has already observed.
     #[inline]
     pub fn load_slots(self) -> BucketView {
         let view = BucketView(std::array::from_fn(|at| self.0[at].load(Ordering::Relaxed)));
@@ -63,22 +63,22 @@ impl<'a> Bucket<'a> {
         self.0[at].load(Ordering::Relaxed) == EMPTY
     }
 
-    /// Writes `entry` to slot `at`, which must either be occupied or be the first vacant slot.
+    /// Writes `entry` to `slot`, which must either be occupied or be the first vacant slot.
     #[inline]
-    pub fn put(self, at: usize, entry: Entry) {
-        self.0[at].store(entry.to_bits(), Ordering::Release);
+    pub fn put(self, slot: usize, entry: Entry) {
+        self.0[slot].store(entry.to_bits(), Ordering::Release);
     }
 
-    /// Removes the entry in slot `at`. Returns the new state of the slot.
-    pub fn clear(self, at: usize) -> VacantSlotState {
-        let found = self.0[at].load(Ordering::Relaxed);
+    /// Removes the entry in `slot`. Returns the new state of the slot.
+    pub fn clear(self, slot: usize) -> VacantSlotState {
+        let found = self.0[slot].load(Ordering::Relaxed);
         assert!(Entry::from_bits(found).is_some(), "a vacancy cannot be cleared");
         let (left, bits) = if self.is_empty(LAST) {
             (VacantSlotState::Empty, EMPTY)
         } else {
             (VacantSlotState::Deleted, DELETED)
         };
-        self.0[at].store(bits, Ordering::Release);
+        self.0[slot].store(bits, Ordering::Release);
         left
     }
 
@@ -150,8 +150,8 @@ impl BucketView {
     }
 
     #[inline]
-    pub fn entry(&self, at: usize) -> Option<Entry> {
-        Entry::from_bits(self.0[at])
+    pub fn entry(&self, slot: usize) -> Option<Entry> {
+        Entry::from_bits(self.0[slot])
     }
 
     /// Returns a bitmask of the slots that satisfy `passes`. All slots are tested, because that is

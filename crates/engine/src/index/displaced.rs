@@ -46,12 +46,13 @@ impl DisplacedEntry {
     }
 }
 
-/// The entries of one table that writes replaced without reading their records. Each packed entry
-/// maps to the key of the write that replaced it.
+/// The displaced entries of one table, meaning those that a write replaced without reading their
+/// records. It maps each entry, packed into a `u64`, to the key whose write displaced it.
 type List = BTreeMap<u64, Box<[u8]>>;
 
-/// The index entries that writes have replaced without reading their records. They are kept until
-/// verified, because each may belong to a different key with the same hash.
+/// The index entries that writes have replaced without first reading the records that the entries
+/// point to. Such an entry may belong to a different key with the same hash, so it is kept until it
+/// has been verified.
 #[derive(Default)]
 pub(super) struct DisplacedEntries {
     /// The per-table lists, which are allocated when the first entry is displaced.
@@ -116,10 +117,10 @@ impl Drop for DisplacementPauseGuard<'_> {
     }
 }
 
-/// Reads that include displaced entries.
+/// Reads that include displaced entries, which writes replaced without reading their records.
 impl Index {
-    /// Looks up `key` like [`find`](Index::find_document), but also succeeds if a write of a different key
-    /// with the same hash has replaced (displaced) its entry.
+    /// Looks up `key` like [`find`](Index::find), but also finds the key if its entry has been
+    /// displaced, that is, replaced by a write to a different key with the same hash.
     #[inline(always)]
     pub fn find_key<E>(
         &self,
@@ -168,8 +169,8 @@ impl Index {
         found
     }
 
-    /// Returns the record locations that match `hash` but whose index entries were replaced by
-    /// writes of keys other than `key`.
+    /// Returns the record locations of the displaced index entries that match `hash`, excluding
+    /// entries that were displaced by a write of `key` itself.
     fn displaced_by_others(&self, hash: KeyHash, key: &[u8]) -> Vec<Location> {
         let list = self.displaced.list(self.position(hash.table()));
         let entries = list.iter().flat_map(|list| with_tag(list, hash.tag()));
@@ -204,8 +205,10 @@ impl Index {
         TableNumber::new(position << self.shared_bits)
     }
 
-    /// Atomically copies a table's [`entries`](Index::entries), followed by its displaced entries.
-    /// The displaced entries are also returned separately, sorted by tag.
+    /// Returns a consistent copy of a table as two lists. The first contains its
+    /// [`entries`](Index::entries), followed by its displaced entries (those that writes replaced
+    /// without reading their records). The second contains only the displaced entries, sorted by
+    /// tag.
     pub fn entries_including_displaced(
         &self,
         table: TableNumber,
@@ -221,8 +224,8 @@ impl Index {
     }
 
     /// Returns the [`locations`](Index::locations) for a tag, including displaced ones. As in
-    /// [`entries_including_displaced`](Index::entries_including_displaced), the displaced entries are also
-    /// returned separately.
+    /// [`entries_including_displaced`](Index::entries_including_displaced), the displaced entries
+    /// are also returned separately.
     pub fn locations_including_displaced(
         &self,
         guard: &Guard,
@@ -258,8 +261,9 @@ impl Index {
         self.displaced.restored.load(Ordering::SeqCst)
     }
 
-    /// Returns whether no key can have been missing from the hash tables, as a displaced entry,
-    /// since [`restored_entry_count`](Index::restored_entry_count) returned `restored`.
+    /// Returns whether the hash tables have contained every key ever since
+    /// [`restored_entry_count`](Index::restored_entry_count) returned `restored`. If the result is
+    /// `false`, a lookup during that time may have missed a key whose entry was displaced.
     #[inline]
     fn was_complete_since(&self, restored: u64) -> bool {
         // The order of these loads matters, because restoring an entry increments the restore
@@ -268,11 +272,12 @@ impl Index {
     }
 }
 
-/// Methods for displacing entries and verifying them later.
+/// Methods for displacing index entries (replacing them without reading their records) and for
+/// verifying those replacements later.
 impl Index {
-    /// Returns the record location whose index entry a write of `key` may replace without reading
-    /// the record. This requires that no other entry matches the key's hash. The result is only a
-    /// hint unless the caller holds the writer lock.
+    /// If a write of `key` may replace an index entry without reading that entry's record, returns
+    /// the record's location. This is allowed only if no other entry matches the key's hash. The
+    /// result is only a hint unless the caller holds the writer lock.
     pub fn displaceable_location(
         &self,
         guard: &Guard,
@@ -295,15 +300,15 @@ impl Index {
         DisplacementPauseGuard(&self.displaced.pauses)
     }
 
-    /// Waits for the current writer, and then calls `show` for each displaced entry.
-    pub fn for_each_displaced_entry(&self, mut show: impl FnMut(TableNumber, Entry)) {
+    /// Waits for the current writer, and then calls `visit` for each displaced entry.
+    pub fn for_each_displaced_entry(&self, mut visit: impl FnMut(TableNumber, Entry)) {
         drop(self.counts());
         if self.displaced.count.load(Ordering::SeqCst) == 0 {
             return;
         }
         for table in self.tables() {
             let list = self.displaced.list(self.position(table));
-            list.iter().flat_map(|list| list.keys()).for_each(|bits| show(table, entry_of(*bits)));
+            list.iter().flat_map(|list| list.keys()).for_each(|bits| visit(table, entry_of(*bits)));
         }
     }
 
@@ -313,8 +318,8 @@ impl Index {
         Some(DisplacedEntry { entry, by })
     }
 
-    /// Discards a displaced entry whose record turned out to belong to the displacing key. Returns
-    /// `false` if it was already gone.
+    /// Discards a displaced entry after its record has turned out to belong to the same key as the
+    /// write that displaced it. Returns `false` if the entry was already gone.
     pub fn discard_displaced_entry(&self, table: TableNumber, displaced: &DisplacedEntry) -> bool {
         let Some(mut list) = self.displaced.list(self.position(table)) else { return false };
         list.remove(&displaced.entry.to_bits()).inspect(|by| self.displaced.subtract(by)).is_some()
@@ -322,10 +327,10 @@ impl Index {
 }
 
 impl IndexWriter<'_> {
-    /// Saves an index entry that the caller is about to replace without reading its record, so that
-    /// it can be restored if it belongs to another key. `location` must come from
-    /// [`displaceable_location`](Index::displaceable_location). The memory used is added to
-    /// `bytes`.
+    /// Saves an index entry that the caller is about to replace. The caller has not read the
+    /// entry's record, so the entry may turn out to belong to another key, in which case it is
+    /// restored. `location` must come from [`displaceable_location`](Index::displaceable_location).
+    /// The memory used is added to `bytes`.
     pub fn save_displaced_entry(
         &self,
         hash: KeyHash,
@@ -355,11 +360,11 @@ impl IndexWriter<'_> {
         }
     }
 
-    /// Moves a displaced entry back into its table, after its record turned out not to belong to
-    /// the displacing key.
+    /// Moves a displaced entry back into its hash table. This is needed when the entry was replaced
+    /// because of a hash collision, and really belongs to a different key.
     pub fn restore(&mut self, table: TableNumber, displaced: &DisplacedEntry) {
-        // Recheck the displacing key, because the entry may since have been restored and then
-        // displaced by its own key.
+        // Check that the entry is still displaced by the same key. In the meantime, it may have
+        // been restored and then displaced again by a write to the key that it belongs to.
         self.restore_if(table, displaced.entry, |by| *by == *displaced.by);
     }
 

@@ -15,7 +15,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 /// Number of hash bits that select the table. Model checking uses only two tables.
 const TABLE_BITS: u32 = if cfg!(loom) { 1 } else { 12 };
 const TAG_BITS: u32 = 24;
-/// Number of low table-number bits that a small index ignores, which leaves it with 64 tables.
+/// A small index ignores this many low-order bits of the table number, so that it uses only 64
+/// tables.
 pub const SHARED_BITS: u32 = TABLE_BITS.saturating_sub(6);
 
 /// A random seed for each store, so that an attacker cannot choose keys that collide in one bucket.
@@ -116,12 +117,12 @@ impl Tag {
         u64::from(self.0)
     }
 
-    /// Returns the bucket at which probing for this tag starts, in a table of `buckets` buckets.
-    /// The mapping preserves the order of tags.
+    /// Returns the bucket at which probing for this tag starts, in a table of `bucket_count`
+    /// buckets. The mapping preserves the order of tags.
     #[inline]
-    pub fn home_bucket(self, buckets: usize) -> usize {
-        debug_assert!(buckets as u64 <= 1 << (u64::BITS - Self::BITS));
-        ((self.bits() * buckets as u64) >> Self::BITS) as usize
+    pub fn home_bucket(self, bucket_count: usize) -> usize {
+        debug_assert!(bucket_count as u64 <= 1 << (u64::BITS - Self::BITS));
+        ((self.bits() * bucket_count as u64) >> Self::BITS) as usize
     }
 }
 
@@ -139,7 +140,7 @@ mod tests {
 
     #[test]
     fn the_hash_depends_on_key_and_seed() {
-        // Checkpoints contain tags, so this value must never change.
+        // Checkpoints store tags derived from key hashes, so the hash function must never change.
         assert_eq!(KeyHash::of(HashSeed(0), b""), KeyHash(0x2d06_8005_38d3_94c2));
         assert_ne!(KeyHash::of(HashSeed(1), b"a"), KeyHash::of(HashSeed(2), b"a"));
         assert_ne!(KeyHash::of(HashSeed(1), b"a"), KeyHash::of(HashSeed(1), b"b"));

@@ -42,10 +42,11 @@ pub enum HistoryLookup {
     /// The earliest change for this hash since the snapshot. If it belongs to a different key,
     /// search again from change number `next`.
     Changed { entry: HistoryEntry, next: u64 },
-    /// The hash was unchanged until the index was cleared, at which point its tag mapped to these
-    /// locations.
+    /// No entry with this key hash changed between the snapshot and the clearing of the index.
+    /// These are the locations that the index held for the hash's tag when it was cleared.
     Cleared(Vec<Location>),
-    /// The hash is unchanged since the snapshot, so the current entries apply.
+    /// No key with this hash has changed since the snapshot, so the current index entries are also
+    /// valid for the snapshot.
     Unchanged,
 }
 
@@ -79,7 +80,8 @@ struct Cleared {
 }
 
 impl Changes {
-    /// Returns the entries saved by the first clear at or after change number `start`.
+    /// Returns the entries that were saved the first time that the index was cleared at or after
+    /// change number `start`.
     fn cleared_since(&self, start: u64) -> Option<&Cleared> {
         self.cleared.iter().find(|cleared| cleared.number >= start)
     }
@@ -113,8 +115,8 @@ impl IndexHistory {
         self.is_used.load(Ordering::Relaxed)
     }
 
-    /// Begins a snapshot and returns the number of the next change. The caller must hold the writer
-    /// lock.
+    /// Registers a snapshot, and returns the number that the next change to the index will be
+    /// given. The caller must hold the writer lock.
     pub fn begin(&self, snapshot: u64, limits: &Arc<Limits>) -> u64 {
         let mut state = self.state();
         let start = state.next;
@@ -124,8 +126,9 @@ impl IndexHistory {
         start
     }
 
-    /// Ends a snapshot, which allows [`prune_obsolete_changes`](IndexHistory::prune_obsolete_changes) to free the
-    /// changes kept only for it.
+    /// Ends a snapshot, which allows
+    /// [`prune_obsolete_changes`](IndexHistory::prune_obsolete_changes) to free the changes kept
+    /// only for it.
     pub fn end(&self, snapshot: u64) {
         let mut state = self.state();
         state.snapshots.retain(|(number, _)| *number != snapshot);
@@ -173,18 +176,19 @@ impl IndexHistory {
         state.take_memory(bytes);
     }
 
-    /// Returns whether any change numbered `start` or later has been recorded.
-    pub fn has_changed_since(&self, start: u64) -> bool {
-        self.state().next > start
+    /// Returns whether any change numbered `change_number` or later has been recorded.
+    pub fn has_changed_since(&self, change_number: u64) -> bool {
+        self.state().next > change_number
     }
 
-    /// Looks up the state of keys with `hash`, which maps to `table`, as it was before change
-    /// number `start`.
-    pub fn lookup_since(&self, start: u64, hash: KeyHash, table: usize) -> HistoryLookup {
+    /// Looks up the state that keys with the given `hash` had before change number `change_number`.
+    /// `table` is the hash table that `hash` maps to.
+    pub fn lookup_since(&self, change_number: u64, hash: KeyHash, table: usize) -> HistoryLookup {
         let state = self.state();
-        let cleared = state.cleared_since(start);
+        let cleared = state.cleared_since(change_number);
         let end = cleared.map_or(u64::MAX, |cleared| cleared.number);
-        if let Some(((_, number), entry)) = state.changes.range((hash, start)..=(hash, end)).next()
+        if let Some(((_, number), entry)) =
+            state.changes.range((hash, change_number)..=(hash, end)).next()
         {
             return HistoryLookup::Changed { entry: *entry, next: number + 1 };
         }
@@ -195,9 +199,9 @@ impl IndexHistory {
 
     /// Returns how one hash table has changed since change number `start`.
     ///
-    /// The result contains the table's former entries if the index has been cleared, and a hash and
-    /// record location for each key that has changed. `hashes` holds the lowest hashes of this
-    /// table and the next one.
+    /// The first part of the result holds the table's former entries, if the index has been cleared
+    /// since then. The second holds a hash and a record location for each key that has changed.
+    /// `hashes` is the half-open range of hashes that the table covers.
     pub fn table_changes_since(
         &self,
         start: u64,
@@ -215,8 +219,8 @@ impl IndexHistory {
         (cleared.map(|cleared| cleared.tables[table].clone()), changes.collect())
     }
 
-    /// Frees up to `most` changes that no snapshot needs. Returns whether there may be more.
-    pub fn prune_obsolete_changes(&self, most: usize) -> bool {
+    /// Frees up to `max_changes` changes that no snapshot needs. Returns whether there may be more.
+    pub fn prune_obsolete_changes(&self, max_changes: usize) -> bool {
         let state = &mut *self.state();
         if state.order.is_empty() && state.cleared.is_empty() {
             return false;
@@ -226,7 +230,7 @@ impl IndexHistory {
         }
         let needed = state.snapshots.iter().map(|(_, start)| *start).min().unwrap_or(u64::MAX);
         let mut freed = 0;
-        while freed < most
+        while freed < max_changes
             && let Some((number, hash)) = state.order.front().copied()
             && number < needed
         {
@@ -240,7 +244,7 @@ impl IndexHistory {
         {
             state.return_memory(cleared.bytes);
         }
-        freed == most
+        freed == max_changes
     }
 }
 
@@ -279,7 +283,7 @@ mod tests {
         assert_eq!((record, existed), (location(1), true));
         let (record, existed, _) = find(next);
         assert_eq!((record, existed), (location(3), false), "noted with its first record");
-        // Relocating a record does not count as a change for a snapshot.
+        // Snapshots do not treat a key as changed if its record has only been relocated.
         let later = index.writer().begin_snapshot(2, &limits);
         assert!(index.writer().replace(hash, location(5), location(6)));
         assert_eq!(index.lookup_at_snapshot(later, hash), HistoryLookup::Unchanged);

@@ -7,10 +7,10 @@
 //! ```
 //!
 //! Marks are stored as bit planes, and cost 0.8 bytes per key in an index that is three quarters
-//! full. An array allocates them when the first one is set.
+//! full. A bucket array does not allocate memory for marks until its first mark is set.
 //!
 //! Marks are only hints. Concurrent updates may be lost or have their bits mixed. A new key starts
-//! with mark 0, unless its slot was just marked on behalf of a removed key.
+//! with mark 0, unless its slot has just received a mark that was meant for a removed key.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 
@@ -20,14 +20,15 @@ use super::{Entry, Index, KeyHash, Tag};
 use crate::ids::Location;
 use crate::reclaim::{Guard, pin};
 
-/// The width of a mark in bits.
+/// The number of bits in the mark that is stored for each index slot.
 const BITS: usize = 5;
 /// The largest value that a mark can hold.
 pub const MAX_MARK: u8 = (1 << BITS) - 1;
 
 const _: () = assert!(SLOTS <= u8::BITS as usize, "a byte has a bit for each slot");
 
-/// The marks for all slots of a bucket array.
+/// The marks for all slots of a bucket array. A mark is a small in-memory hint that the index keeps
+/// for each key.
 pub struct SlotMarks(Box<[[AtomicU8; BITS]]>);
 
 impl SlotMarks {
@@ -58,13 +59,14 @@ impl SlotMarks {
         }
     }
 
-    /// Maps every mark through the lookup table `new`.
-    pub fn remap(&self, new: &[u8; MAX_MARK as usize + 1]) {
+    /// Maps every mark through the lookup table `mapping`.
+    pub fn remap(&self, mapping: &[u8; MAX_MARK as usize + 1]) {
         for bucket in 0..self.0.len() {
-            if self.0[bucket].iter().any(|plane| plane.load(Ordering::Relaxed) != 0) || new[0] != 0
+            if self.0[bucket].iter().any(|plane| plane.load(Ordering::Relaxed) != 0)
+                || mapping[0] != 0
             {
                 for slot in 0..SLOTS {
-                    self.set(bucket, slot, new[usize::from(self.get(bucket, slot))]);
+                    self.set(bucket, slot, mapping[usize::from(self.get(bucket, slot))]);
                 }
             }
         }
@@ -77,11 +79,11 @@ impl BucketArray {
     }
 
     /// Returns the mark of the entry in the given slot.
-    pub fn mark(&self, guard: &Guard, place: &OccupiedSlot<'_>) -> u8 {
-        self.marks(guard).map_or(0, |marks| marks.get(self.number_of(place.bucket), place.slot))
+    pub fn mark(&self, guard: &Guard, slot: &OccupiedSlot<'_>) -> u8 {
+        self.marks(guard).map_or(0, |marks| marks.get(self.number_of(slot.bucket), slot.slot))
     }
 
-    pub fn set_mark(&self, guard: &Guard, place: &OccupiedSlot<'_>, mark: u8) {
+    pub fn set_mark(&self, guard: &Guard, slot: &OccupiedSlot<'_>, mark: u8) {
         if self.marks(guard).is_none() {
             if mark == 0 {
                 return;
@@ -89,7 +91,7 @@ impl BucketArray {
             self.marks.replace(Some(SlotMarks::new(self.bucket_count())), guard);
         }
         if let Some(marks) = self.marks(guard) {
-            marks.set(self.number_of(place.bucket), place.slot, mark);
+            marks.set(self.number_of(slot.bucket), slot.slot, mark);
         }
     }
 
@@ -142,7 +144,8 @@ impl BucketArray {
 }
 
 impl Index {
-    /// Replaces the mark of a key. Does nothing if the key is not in the index.
+    /// Applies `change` to a key's mark, the small application-defined value stored with its index
+    /// entry. Does nothing if the key is not in the index.
     #[inline]
     pub fn update_mark(&self, guard: &Guard, hash: KeyHash, change: impl Fn(u8) -> u8) {
         if let Some(array) = self.table(hash.table()).bucket_array(guard) {
@@ -159,12 +162,15 @@ impl Index {
         Some(array.mark(guard, &place))
     }
 
-    /// Maps every mark through the lookup table `new`, without taking a lock.
-    pub fn remap_marks(&self, new: &[u8; MAX_MARK as usize + 1]) {
+    /// Maps every mark through the lookup table `mapping`, without taking a lock.
+    pub fn remap_marks(&self, mapping: &[u8; MAX_MARK as usize + 1]) {
         for table in &self.tables {
             let guard = pin();
             let array = table.bucket_array(&guard);
-            array.and_then(|array| array.marks(&guard)).into_iter().for_each(|it| it.remap(new));
+            array
+                .and_then(|array| array.marks(&guard))
+                .into_iter()
+                .for_each(|it| it.remap(mapping));
         }
     }
 

@@ -81,8 +81,8 @@ use crate::ids::Location;
 use crate::reclaim::{Guard, RcuCell, collect, pin};
 use crate::snapshots::Limits;
 
-/// The overlay that makes a multi-key update atomic is freed eagerly if it holds at least this many
-/// changes.
+/// A multi-key update is made atomic by a temporary overlay. If the overlay holds at least this
+/// many changes, its memory is reclaimed eagerly after the update.
 const MANY_CHANGES: usize = 64;
 
 /// A hash index from keys to record locations, with lock-free reads.
@@ -216,8 +216,9 @@ impl Index {
     /// Returns the record locations of all keys with the given table and tag, of which there is
     /// rarely more than one. Waits for any multi-key update in progress.
     pub fn locations(&self, guard: &Guard, table: TableNumber, tag: Tag) -> Vec<Location> {
-        // An overlay can only be searched by full hash, so take the writer lock to wait until it
-        // has been withdrawn.
+        // During a multi-key update, the changes are held in an overlay that can be searched only
+        // by full hash and not by tag. Take the writer lock to wait until the overlay has been
+        // removed.
         let _counts = self.overlay.load(guard).map(|_| self.counts());
         let mut locations = Vec::new();
         let found = self.table(table).find(guard, tag, |location| {
@@ -252,11 +253,11 @@ impl Index {
         IndexWriter { index: self, counts, guard: pin() }
     }
 
-    /// Returns the entry at the zero-based position `number`, or `None` if it is out of range. This
+    /// Returns the entry at the zero-based `position`, or `None` if it is out of range. This
     /// takes time linear in the number of tables.
-    pub fn nth(&self, number: u64) -> Option<Entry> {
+    pub fn nth(&self, position: u64) -> Option<Entry> {
         let counts = self.counts();
-        let mut rest = usize::try_from(number).ok()?;
+        let mut rest = usize::try_from(position).ok()?;
         for table in self.tables() {
             let live = counts[self.position(table)].live_entry_count();
             if rest < live {
@@ -302,17 +303,18 @@ impl Index {
         entries
     }
 
-    /// Returns what a snapshot taken before change number `start` sees for keys with `hash`. Call
-    /// this after searching the tables, whose result applies if the key is unchanged.
-    pub fn lookup_at_snapshot(&self, start: u64, hash: KeyHash) -> HistoryLookup {
-        self.history.lookup_since(start, hash, self.position(hash.table()))
+    /// Looks up the keys with `hash` as seen by a snapshot taken before change number
+    /// `change_number`. Search the hash tables before calling this. If the key has not changed
+    /// since the snapshot, the result of that search applies.
+    pub fn lookup_at_snapshot(&self, change_number: u64, hash: KeyHash) -> HistoryLookup {
+        self.history.lookup_since(change_number, hash, self.position(hash.table()))
     }
 
     /// Returns a table's entries for a snapshot taken before change number `start`. Writers are
     /// blocked during the copy.
     ///
-    /// Keys that have changed since the snapshot may have entries that are too new. The hash and a
-    /// record location of each such key are therefore returned as well.
+    /// If a key has changed since the snapshot, its entry may be newer than the snapshot. This
+    /// method therefore also returns the hash and a record location for each changed key.
     pub fn entries_at_snapshot(
         &self,
         start: u64,
@@ -327,22 +329,22 @@ impl Index {
         (cleared.unwrap_or_else(entries), changes)
     }
 
-    /// Returns whether any key has changed since change number `start`, which must be the starting
-    /// point of a live snapshot.
-    pub fn has_changed_since(&self, start: u64) -> bool {
-        self.history.has_changed_since(start)
+    /// Returns whether any key has changed since change number `change_number`, which must be the
+    /// starting point of a live snapshot.
+    pub fn has_changed_since(&self, change_number: u64) -> bool {
+        self.history.has_changed_since(change_number)
     }
 
-    /// Ends a snapshot, which allows [`prune_history`](Index::prune_history) to free the entries kept
-    /// only for it.
+    /// Ends a snapshot, which allows [`prune_history`](Index::prune_history) to free the entries
+    /// kept only for it.
     pub fn end_snapshot(&self, snapshot: u64) {
         self.history.end(snapshot);
     }
 
-    /// Frees up to `most` history entries that no snapshot needs. Returns whether there may be
-    /// more.
-    pub fn prune_history(&self, most: usize) -> bool {
-        self.history.prune_obsolete_changes(most)
+    /// Frees up to `max_entries` history entries that no snapshot needs. Returns whether there may
+    /// be more.
+    pub fn prune_history(&self, max_entries: usize) -> bool {
+        self.history.prune_obsolete_changes(max_entries)
     }
 
     /// Builds a table for [`restore`](Self::restore). This is fastest if the input is in the order
@@ -503,7 +505,8 @@ impl IndexWriter<'_> {
         }
     }
 
-    /// Returns whether the index maps the tag of `hash` to `location`.
+    /// Returns whether the index has an entry that matches the tag bits of `hash` and points to
+    /// `location`.
     #[inline]
     pub fn contains(&self, hash: KeyHash, location: Location) -> bool {
         self.index.holds(&self.guard, hash, location)

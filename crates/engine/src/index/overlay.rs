@@ -91,10 +91,10 @@ impl Overlay {
         self.hides_all
     }
 
-    /// Creates an overlay for an index that contains `len` keys before the changes.
-    pub fn new(changes: Vec<EntryChange>, len: u64) -> Overlay {
+    /// Creates an overlay for an index that contains `initial_key_count` keys before the changes.
+    pub fn new(changes: Vec<EntryChange>, initial_key_count: u64) -> Overlay {
         let mut slots = vec![0; (changes.len() * 2).next_power_of_two()].into_boxed_slice();
-        let mut len = len;
+        let mut len = initial_key_count;
         for (place, change) in changes.iter().enumerate() {
             let vacant = search(&slots, change.hash).find(|slot| slots[*slot] == 0);
             slots[vacant.expect("half of the slots are vacant")] = place as u32 + 1;

@@ -4,8 +4,8 @@
 //! at nearly the same time, leaving a fifth of the memory empty right afterward.
 //!
 //! Instead, each table has its own series of sizes, each 25 % larger than the previous one, and the
-//! series are staggered. For example, that of table 1024 starts a quarter of a step after that of
-//! table 0:
+//! series are staggered. For example, the series for table 1024 is offset from the series for table
+//! 0 by a quarter of a growth step:
 //!
 //! ```text
 //! table    0   100   125   156   195   244 …
@@ -30,24 +30,26 @@ pub const fn capacity(buckets: usize) -> usize {
 
 /// Returns whether fewer than 40 % of the slots are occupied, in which case the table should
 /// shrink.
-pub fn is_sparse(buckets: usize, entries: usize) -> bool {
-    buckets > 1 && entries < buckets * SLOTS * 2 / 5
+pub fn is_sparse(bucket_count: usize, entry_count: usize) -> bool {
+    bucket_count > 1 && entry_count < bucket_count * SLOTS * 2 / 5
 }
 
 /// The series of sizes through which one table grows and shrinks.
 #[derive(Clone, Copy)]
 pub struct TableSizeSeries {
-    /// The offset of this table's size series, as a fraction of one growth step.
+    /// How far this table's sizes are shifted relative to those of the first table, as a fraction
+    /// of one growth step.
     phase: f64,
 }
 
 impl TableSizeSeries {
-    /// Returns the size series for table `number`.
+    /// Returns the sequence of sizes that hash table `number` goes through as it grows.
     pub fn of(number: TableNumber) -> TableSizeSeries {
         TableSizeSeries { phase: number.get() as f64 / TableNumber::COUNT as f64 }
     }
 
-    /// Returns the smallest bucket count in the series that can hold `entries`.
+    /// Returns the smallest bucket count in this table's series of sizes that is large enough for
+    /// `entries` entries.
     pub fn bucket_count_for(self, entries: usize) -> usize {
         // This estimate may be one too small, because `capacity` rounds down.
         let mut least = (entries * 20).div_ceil(SLOTS * 17).max(1);
@@ -63,8 +65,8 @@ impl TableSizeSeries {
         buckets.max(least)
     }
 
-    /// Returns a bucket count like [`bucket_count_for`](Self::bucket_count_for), but with a sixteenth of
-    /// headroom so that the table is not rebuilt again soon.
+    /// Returns a bucket count like [`bucket_count_for`](Self::bucket_count_for), but with a
+    /// sixteenth of headroom so that the table is not rebuilt again soon.
     pub fn bucket_count_with_headroom(self, entries: usize) -> usize {
         self.bucket_count_for(entries + entries / 16 + 1)
     }

@@ -30,8 +30,8 @@ pub struct Table {
     array: RcuCell<BucketArray>,
 }
 
-/// The occupancy counters of a table, which the writer owns. Only the writer can call methods that
-/// take them.
+/// The occupancy counters of a table. The writer owns these counters, so a method that takes them
+/// as a parameter can be called only by the writer.
 #[derive(Clone, Default)]
 pub struct TableOccupancy {
     live: u32,
@@ -76,7 +76,8 @@ impl Table {
         }
     }
 
-    /// Returns the current bucket array, which provides access to the marks.
+    /// Returns the current bucket array, through which the caller can access the mark stored for
+    /// each slot.
     #[inline]
     pub fn bucket_array<'g>(&'g self, guard: &'g Guard) -> Option<&'g BucketArray> {
         self.array.load(guard)

@@ -39,22 +39,23 @@ use crate::log::read_ahead::ReadAhead;
 use crate::log::{Segment, Segments};
 use crate::reclaim::{Guard, pin};
 
-/// The index entries that writes have replaced without reading their records may use up to
-/// `1 / SHARE_OF_BUDGET` of the memory budget.
+/// Displaced index entries may use up to `1 / SHARE_OF_BUDGET` of the memory budget. An entry is
+/// displaced when a write replaces it without reading its record.
 const SHARE_OF_BUDGET: u64 = 8;
-/// Lower bound, in bytes, on the memory limit for index entries that writes have replaced without
-/// reading their records.
+/// When a write replaces an index entry without reading its record, the old entry stays in memory
+/// until it is verified. Such entries may always use this many bytes, however small the memory
+/// budget is.
 const MIN_BACKLOG_BYTES: u64 = 1 << 20;
 /// Maximum distance in bytes between two records that are verified with one disk request. On an
 /// IOPS-limited disk, a large request costs the same as a small one.
 const MAX_DISTANCE: u64 = 64 << 10;
-/// Compaction processes a segment in chunks of the memory budget divided by this value, so that
-/// each chunk stays in the page cache.
+/// Compaction processes a segment in chunks that are small enough to stay in the page cache. The
+/// chunk size is the memory budget divided by this value.
 const CHUNK_BUDGET_DIVISOR: u64 = 32;
 /// Minimum size in bytes of a compaction chunk, regardless of the memory budget.
 const MIN_CHUNK_BYTES: u64 = 1 << 20;
-/// Number of bytes read ahead beyond the current chunk, so that writes rarely wait when the next
-/// chunk begins.
+/// Number of bytes that compaction reads ahead of its current chunk, so that writes rarely have to
+/// wait for the disk when it moves on to the next chunk.
 const CHUNK_READ_AHEAD: usize = 4 << 20;
 
 /// Tracks the memory used by displaced entries, which are index entries that writes have replaced
@@ -65,7 +66,8 @@ pub struct DisplacedEntryBacklog {
 }
 
 impl DisplacedEntryBacklog {
-    /// Returns the memory limit for displaced entries in bytes. Writes in flight may exceed it.
+    /// Returns the memory limit, in bytes, for index entries that blind writes have displaced.
+    /// Writes that are already in flight may push the usage above it.
     pub fn limit(segments: &Segments) -> u64 {
         (segments.memory.bytes() / SHARE_OF_BUDGET).max(MIN_BACKLOG_BYTES)
     }
@@ -82,8 +84,8 @@ impl DisplacedEntryBacklog {
         self.bytes.load(Ordering::Relaxed) == 0
     }
 
-    /// Returns whether verification should start. The threshold leaves room for writes that arrive
-    /// while it runs.
+    /// Returns whether enough displaced index entries have accumulated to start verifying them. The
+    /// threshold is below the limit, to leave room for writes that arrive during the verification.
     pub fn needs_verification(&self, segments: &Segments) -> bool {
         self.bytes.load(Ordering::Relaxed) >= DisplacedEntryBacklog::limit(segments) / 4 * 3
     }
@@ -109,9 +111,10 @@ pub fn find_blind_write_target<'g>(
     (!must_be_read).then_some((segment, location))
 }
 
-/// Filters `locations` by checking the records whose index entries were replaced without being
-/// read. Records that are stale or whose keys are unreadable are removed, and any read errors are
-/// returned. The thread must have stayed pinned since it obtained the locations and entries.
+/// Removes stale records from `locations`. Only the records of the `displaced` index entries are
+/// checked, since those entries were replaced without their records being read. A record whose key
+/// is unreadable is removed too, and the read errors are returned. The thread must have stayed
+/// pinned since it obtained `locations` and `displaced`.
 pub fn remove_stale_locations(
     segments: &Segments,
     locations: &mut Vec<Location>,
@@ -131,8 +134,9 @@ pub fn remove_stale_locations(
     errors
 }
 
-/// Checks whether a record that a write replaced without reading it really belongs to the written
-/// key. If so, the record is stale and its length is returned.
+/// Verifies an index entry that a write replaced without reading the entry's record. If the record
+/// belongs to the written key, it is now stale and this returns its length. Otherwise, returns
+/// `None`.
 fn stale_length(
     segments: &Segments,
     displaced: &DisplacedEntry,
@@ -152,7 +156,8 @@ pub fn verify_all_blind_writes(segments: &Segments, keyspaces: &Keyspaces) -> Re
     verify(segments, keyspaces.all().iter().map(|keyspace| &**keyspace), |_| true)
 }
 
-/// Verifies all displaced entries if their memory usage is approaching its limit.
+/// Verifies all pending blind writes if the index entries that they displaced are close to their
+/// memory limit.
 pub fn verify_blind_writes_if_due(segments: &Segments, keyspaces: &Keyspaces) {
     if keyspaces.backlog.needs_verification(segments) {
         // Ignore unreadable records here, because scrubbing reports them.
@@ -160,7 +165,8 @@ pub fn verify_blind_writes_if_due(segments: &Segments, keyspaces: &Keyspaces) {
     }
 }
 
-/// Verifies the displaced entries of one keyspace. See [`verify_all_blind_writes`].
+/// Verifies the index entries that blind writes have displaced in one keyspace. See
+/// [`verify_all_blind_writes`].
 pub fn verify_keyspace(segments: &Segments, keyspace: &KeyspaceState) -> Result<()> {
     verify(segments, [keyspace].into_iter(), |_| true)
 }
@@ -182,8 +188,9 @@ fn verify_before(
 
 /// Ensures that a keyspace's hash tables contain every key until the returned guard is dropped.
 ///
-/// This suspends blind writes and verifies the entries that earlier blind writes have replaced.
-/// Unreadable records are treated as stale while the guard is held.
+/// A blind write replaces an index entry without reading its record. This function suspends such
+/// writes, and verifies the entries that they have replaced so far. Unreadable records are treated
+/// as stale while the guard is held.
 pub fn complete<'k>(
     segments: &Segments,
     keyspace: &'k KeyspaceState,
@@ -203,8 +210,9 @@ pub fn len(segments: &Segments, keyspace: &KeyspaceState) -> u64 {
     })
 }
 
-/// A guard that disables blind writes for the records that compaction has reached in a segment. A
-/// write to such a key must read the old record before replacing its index entry.
+/// A guard that disables blind writes in the part of a segment that compaction has reached. If a
+/// key's record is in that part, a write to the key must read the record before replacing the index
+/// entry.
 ///
 /// ```text
 ///  │ copied │ copied │ in the page cache │ sets are still blind         │
@@ -217,8 +225,8 @@ pub struct RewriteGuard<'a> {
 }
 
 impl<'a> RewriteGuard<'a> {
-    /// Starts a rewrite by verifying the segment's first chunk. The caller must hold the
-    /// maintenance lock.
+    /// Starts the rewrite of a segment, and verifies the displaced index entries that point into
+    /// its first chunk. The caller must hold the maintenance lock.
     ///
     /// # Errors
     /// Fails in the same cases as [`verify_all_blind_writes`].
@@ -233,11 +241,13 @@ impl<'a> RewriteGuard<'a> {
         Ok(rewriting)
     }
 
-    /// Extends the guarded range to one chunk beyond `offset` and verifies its displaced entries,
-    /// unless `offset` is already covered.
+    /// Extends the part of the segment that is marked as being rewritten to one chunk beyond
+    /// `offset`, and verifies the displaced index entries that point into that part. Does nothing
+    /// if `offset` is already within it.
     ///
     /// # Errors
-    /// Fails in the same cases as [`verify_all_blind_writes`], after which the rewrite must be abandoned.
+    /// Fails in the same cases as [`verify_all_blind_writes`], after which the rewrite must be
+    /// abandoned.
     pub fn advance_to(&self, offset: u64) -> Result<()> {
         let RewriteGuard { segments, keyspaces, segment } = *self;
         if segment.is_being_rewritten_at(offset) {

@@ -84,7 +84,8 @@ impl Catalog {
         existing.map(|(number, entry)| (*number, entry))
     }
 
-    /// Returns whether `number` is a keyspace number that records in the log may carry.
+    /// Returns whether the catalog knows the keyspace `number`. Log records may refer only to known
+    /// keyspaces.
     pub fn is_known_keyspace(&self, number: KeyspaceNumber) -> bool {
         number == KeyspaceNumber::DEFAULT || self.entries.contains_key(&number)
     }
@@ -157,15 +158,21 @@ impl Catalog {
         numbers.find(|number| is_free(*number) && !self.entries.contains_key(number))
     }
 
-    /// Invalidates all records of a keyspace up to sequence number `last`.
-    pub fn clear(&mut self, number: KeyspaceNumber, last: Sequence) {
-        self.entry(number).removed = last;
+    /// Invalidates all records of a keyspace up to sequence number `last_sequence`.
+    pub fn clear(&mut self, number: KeyspaceNumber, last_sequence: Sequence) {
+        self.entry(number).removed = last_sequence;
         self.removed_ranges.clear(number);
     }
 
-    /// Invalidates the records in a key range of an ordered keyspace, up to sequence number `last`.
-    pub fn remove_range(&mut self, number: KeyspaceNumber, span: &KeySpan, last: Sequence) {
-        self.removed_ranges.add(number, span, last);
+    /// Invalidates the records in a key range of an ordered keyspace, up to sequence number
+    /// `last_sequence`.
+    pub fn remove_range(
+        &mut self,
+        number: KeyspaceNumber,
+        span: &KeySpan,
+        last_sequence: Sequence,
+    ) {
+        self.removed_ranges.add(number, span, last_sequence);
     }
 
     /// Returns whether the list of removed ranges is below its size limit.
@@ -183,11 +190,11 @@ impl Catalog {
         self.removed_ranges.removal_count()
     }
 
-    /// Marks a keyspace as dropped. `last` is an upper bound on the sequence numbers of its
-    /// records.
-    pub fn mark_dropped(&mut self, number: KeyspaceNumber, last: Sequence) {
+    /// Marks a keyspace as dropped. `last_sequence` is an upper bound on the sequence numbers of
+    /// its records.
+    pub fn mark_dropped(&mut self, number: KeyspaceNumber, last_sequence: Sequence) {
         let entry = self.entry(number);
-        (entry.name, entry.removed) = (None, last);
+        (entry.name, entry.removed) = (None, last_sequence);
         self.types.remove(&number);
         self.removed_ranges.clear(number);
     }
@@ -200,11 +207,12 @@ impl Catalog {
     }
 
     /// Forgets dropped keyspaces and removed ranges once no segment can contain their records.
-    /// `oldest` is the sequence number at which the oldest segment was created.
-    pub fn prune_obsolete_removals(&mut self, oldest: Sequence) {
-        // Allow one extra sequence number, because compaction may just have copied a record into a
-        // segment created right after the last write.
-        let may_have_records = |removed: Sequence| oldest <= removed.next();
+    /// `oldest_segment_sequence` is the sequence number at which the oldest segment was created.
+    pub fn prune_obsolete_removals(&mut self, oldest_segment_sequence: Sequence) {
+        // Add a margin of one sequence number. Even a segment that was created right after the last
+        // write can contain an older record, because compaction may just have copied the record
+        // into it.
+        let may_have_records = |removed: Sequence| oldest_segment_sequence <= removed.next();
         self.entries.retain(|_, entry| entry.name.is_some() || may_have_records(entry.removed));
         self.removed_ranges.retain(may_have_records);
     }

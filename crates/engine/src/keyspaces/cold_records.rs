@@ -30,23 +30,27 @@ const RECORDS_AFTER_MISS: usize = 1024;
 /// Tracks recent page cache hits and misses in a keyspace, to decide when to read ahead.
 #[derive(Debug, Default)]
 pub struct ColdRecordDetector {
-    /// Number of records still to be read ahead because of the last miss. It is approximate,
-    /// because threads may overwrite each other's updates.
+    /// Number of records that remain to be read ahead in response to the last page cache miss. The
+    /// count is approximate, because threads may overwrite each other's updates.
     left: AtomicUsize,
     /// Approximate number of hits since the last miss, capped at about [`MANY_HITS`].
     hits: AtomicUsize,
-    /// Approximate number of records since the last probe, while the keyspace is assumed to be in
-    /// memory.
+    /// Approximate number of records passed since the last check of whether a record is in memory.
+    /// Only counted while the whole keyspace is assumed to be in memory.
     skipped: AtomicUsize,
 }
 
 impl ColdRecordDetector {
-    /// Returns whether the upcoming records in `next` should be read ahead.
-    pub fn should_read_ahead<T>(&self, next: &[T], is_resident: impl FnMut(&T) -> bool) -> bool {
+    /// Returns whether `upcoming_records` should be read ahead.
+    pub fn should_read_ahead<T>(
+        &self,
+        upcoming_records: &[T],
+        is_resident: impl FnMut(&T) -> bool,
+    ) -> bool {
         let hits = self.hits.load(Ordering::Relaxed);
         let is_warm = hits >= MANY_HITS;
         if is_warm {
-            let skipped = self.skipped.load(Ordering::Relaxed) + next.len();
+            let skipped = self.skipped.load(Ordering::Relaxed) + upcoming_records.len();
             let is_due = skipped >= RECORDS_PER_RARE_LOOKUP;
             self.skipped.store(if is_due { 0 } else { skipped }, Ordering::Relaxed);
             if !is_due {
@@ -54,17 +58,17 @@ impl ColdRecordDetector {
             }
         }
         let step = if is_warm { RECORDS_PER_RARE_LOOKUP } else { RECORDS_PER_LOOKUP };
-        if !next.iter().step_by(step).all(is_resident) {
+        if !upcoming_records.iter().step_by(step).all(is_resident) {
             self.hits.store(0, Ordering::Relaxed);
             self.left.store(RECORDS_AFTER_MISS, Ordering::Relaxed);
             return true;
         }
         if !is_warm {
-            self.hits.store(hits + next.len().div_ceil(step), Ordering::Relaxed);
+            self.hits.store(hits + upcoming_records.len().div_ceil(step), Ordering::Relaxed);
         }
         let left = self.left.load(Ordering::Relaxed);
         if left > 0 {
-            self.left.store(left.saturating_sub(next.len()), Ordering::Relaxed);
+            self.left.store(left.saturating_sub(upcoming_records.len()), Ordering::Relaxed);
         }
         left > 0
     }

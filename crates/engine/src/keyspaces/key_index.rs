@@ -57,8 +57,9 @@ impl KeyIndex {
         }
     }
 
-    /// Returns the exact number of keys, or `None` while some entries that writes have replaced
-    /// still need to be checked for hash collisions.
+    /// Returns the exact number of keys, or `None` if it is not known yet. It is unknown while
+    /// there are displaced index entries, which writes replaced without checking whether they
+    /// belong to another key with the same hash.
     pub fn exact_len(&self) -> Option<u64> {
         match self {
             KeyIndex::Hashed(index) => index.exact_len(),
@@ -66,8 +67,8 @@ impl KeyIndex {
         }
     }
 
-    /// Returns how many index entries have been restored after a write of a different key with the
-    /// same hash replaced them.
+    /// Returns the number of index entries restored after a hash collision. An entry must be
+    /// restored when it was overwritten by a write to a different key with the same hash.
     pub fn restored_entry_count(&self) -> u64 {
         match self {
             KeyIndex::Hashed(index) => index.restored_entry_count(),
@@ -75,8 +76,9 @@ impl KeyIndex {
         }
     }
 
-    /// Returns the number of keys. The count omits any key whose entry was replaced by a colliding
-    /// key's write and has not been restored yet.
+    /// Returns the number of keys. A write can temporarily displace the index entry of another key
+    /// whose hash collides with its own. Such a key is not counted until its entry has been
+    /// restored.
     pub fn len(&self) -> u64 {
         match self {
             KeyIndex::Hashed(index) => index.len(),
@@ -187,10 +189,10 @@ impl KeyIndex {
 
     /// Returns the locations of all records in a partition, including displaced ones, which may be
     /// stale. This blocks writers, though only briefly for an ordered index.
-    pub fn locations(&self, part: TableNumber) -> Vec<Location> {
+    pub fn locations(&self, partition: TableNumber) -> Vec<Location> {
         match self {
             KeyIndex::Hashed(index) => {
-                let (entries, _) = index.entries_including_displaced(part);
+                let (entries, _) = index.entries_including_displaced(partition);
                 entries.into_iter().map(|entry| entry.location()).collect()
             }
             KeyIndex::Ordered(tree) => {
@@ -208,8 +210,9 @@ impl KeyIndex {
     }
 }
 
-/// Finds a key in an ordered index. Candidates are tried linearly, because there is nearly always
-/// just one, and this way an unreadable record of another key does no harm.
+/// Finds a key in an ordered index. The candidate records are tried one by one, which is cheap
+/// because there is nearly always just one. It also means that the key is found even if another
+/// candidate is unreadable.
 pub fn find_in_ordered_index<E>(
     view: &TreeView<'_>,
     key: &[u8],

@@ -103,8 +103,8 @@ impl KeyspaceState {
         self.last_in_ranges.store(last.0, Ordering::Release);
     }
 
-    /// Reapplies all range removals after the first `removals` to the index. Returns the record
-    /// locations of the removed keys.
+    /// Reapplies the recorded range removals to the index, skipping the first `removals` of them.
+    /// Returns the record locations of the removed keys.
     ///
     /// # Errors
     /// Fails if a record needed for a key comparison cannot be read, in which case some keys may
@@ -129,8 +129,8 @@ impl KeyspaceState {
         Ok(locations)
     }
 
-    /// Removes all keys and returns their record locations. Records with sequence numbers up to
-    /// `last` must have no effect if they are applied afterward.
+    /// Removes all keys and returns their record locations. If a record with a sequence number up
+    /// to `last` is applied after this call, it must be ignored.
     pub fn clear<'g>(
         &'g self,
         last: Sequence,
@@ -143,8 +143,9 @@ impl KeyspaceState {
                 let _pause = index.pause_displacement();
                 let mut writer = index.writer();
                 if writer.has_snapshots() {
-                    // Snapshots receive a copy of the tables, which must contain every key, so
-                    // verify the displaced entries first.
+                    // Snapshots receive a copy of the hash tables, and that copy must contain every
+                    // key. A blind write may have displaced another key's entry, so verify the
+                    // displaced entries first.
                     drop(writer);
                     let _ = blind::verify_keyspace(segments, self);
                     writer = index.writer();
@@ -233,7 +234,8 @@ impl Keyspaces {
             let all =
                 std::iter::once(&self.default).chain(others.into_iter().flat_map(|it| it.values()));
             let locked = all.map(|keyspace| (keyspace, keyspace.index.lock())).collect();
-            // Retry if a keyspace was added concurrently, because it could contain part of a batch.
+            // Retry if a keyspace was added concurrently. Its index has not been locked, so it
+            // could contain a partly applied batch.
             if self.others.load(guard).map(ptr::from_ref) == others.map(ptr::from_ref) {
                 return locked;
             }
@@ -260,26 +262,28 @@ impl Keyspaces {
         self.all().iter().map(|keyspace| keyspace.index.bytes()).sum()
     }
 
-    /// Frees ordered index nodes that no reader needs any more. Writes also do this, but there may
-    /// be none after a keyspace is cleared. Nodes are then defragmented if free memory exceeds
-    /// `tolerated` percent of the memory in use.
+    /// Frees ordered index nodes that no reader needs any more. Writes normally free such nodes,
+    /// but a keyspace may receive no further writes after it is cleared. The remaining nodes are
+    /// defragmented if free memory exceeds `max_unused_percent` percent of the memory in use.
     ///
     /// Each step blocks writers, so the work is split into short steps with pauses in between. A
     /// large backlog takes several calls.
-    pub fn reclaim_unused_index_nodes(&self, tolerated: u64) {
-        /// Maximum number of pauses per call. After that, each remaining index gets a single step.
+    pub fn reclaim_unused_index_nodes(&self, max_unused_percent: u64) {
+        /// Maximum number of times that one call pauses between steps. Once this limit is reached,
+        /// only a single step is run on each of the remaining indexes.
         const STEPS: usize = 64;
-        /// Maximum number of nodes that a step frees.
+        /// Maximum number of index nodes to free in one step.
         const FREED: usize = 1024;
-        /// Maximum number of nodes that a step moves.
+        /// Maximum number of tree nodes that one defragmentation step moves.
         const MOVED: usize = 128;
         const PAUSE: Duration = Duration::from_millis(1);
         let mut steps = 0;
-        // This thread must not be pinned, because nothing could be freed then.
+        // This thread must not hold an epoch pin here, because that would prevent any node from
+        // being freed.
         for keyspace in self.all() {
             let KeyIndex::Ordered(tree) = &keyspace.index else { continue };
             loop {
-                let has_more = tree.collect(FREED) | tree.defragment(MOVED, tolerated);
+                let has_more = tree.collect(FREED) | tree.defragment(MOVED, max_unused_percent);
                 if !has_more || steps == STEPS {
                     break;
                 }

@@ -134,15 +134,15 @@ impl RemovedRanges {
         self.0.values().map(|range| range.last).max().unwrap_or(Sequence(0))
     }
 
-    /// Iterates over the ranges that were removed after removal number `number`.
-    pub fn after(&self, number: u64) -> impl Iterator<Item = KeySpan> {
-        let ranges = self.0.iter().filter(move |(_, range)| range.number > number);
+    /// Iterates over the ranges that were removed after removal number `removal_number`.
+    pub fn after(&self, removal_number: u64) -> impl Iterator<Item = KeySpan> {
+        let ranges = self.0.iter().filter(move |(_, range)| range.number > removal_number);
         ranges.map(|(start, range)| KeySpan { start: start.clone(), end: range.end.clone() })
     }
 
     /// Extends `span` to absorb its neighboring ranges, unless `is_used` reports a live key in or
-    /// between them. Without this, the list would grow with every removal, for example by one range
-    /// per day.
+    /// between them. Without this merging, the list of removed ranges would grow with every
+    /// removal, for example by one entry per day if a range is removed daily.
     ///
     /// # Errors
     /// Propagates errors from `is_used`.
@@ -191,10 +191,10 @@ impl RemovedRangesByKeyspace {
     }
 
     /// Records the removal of a non-empty range, invalidating its records up to sequence number
-    /// `last`.
-    pub fn add(&mut self, keyspace: KeyspaceNumber, span: &KeySpan, last: Sequence) {
+    /// `last_sequence`.
+    pub fn add(&mut self, keyspace: KeyspaceNumber, span: &KeySpan, last_sequence: Sequence) {
         self.removals += 1;
-        self.by_keyspace.entry(keyspace).or_default().add(span, last, self.removals);
+        self.by_keyspace.entry(keyspace).or_default().add(span, last_sequence, self.removals);
     }
 
     /// Discards the ranges of a keyspace that has been cleared or dropped.
@@ -202,8 +202,8 @@ impl RemovedRangesByKeyspace {
         self.by_keyspace.remove(&keyspace);
     }
 
-    /// Discards the ranges for which `may_have_records`, given their last sequence number, returns
-    /// false.
+    /// Calls `may_have_records` with the last sequence number of each range, and discards the range
+    /// if the result is `false`.
     pub fn retain(&mut self, may_have_records: impl Fn(Sequence) -> bool) {
         self.by_keyspace.retain(|_, ranges| {
             ranges.0.retain(|_, range| may_have_records(range.last));
@@ -311,7 +311,8 @@ mod tests {
             .of(ONE)
             .merge_with_neighbors(span("00/", "000"), |gap| Ok::<_, ()>(gap.contains(b"30")));
         assert_eq!(next, Ok(span("00/", "290")));
-        // A key written into a range after its removal also prevents merging.
+        // A removed range also cannot be merged if a key has been written into it since it was
+        // removed.
         let next = all
             .of(ONE)
             .merge_with_neighbors(span("31/", "310"), |added| Ok::<_, ()>(added.contains(b"12/")));

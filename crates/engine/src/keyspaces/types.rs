@@ -24,7 +24,7 @@ impl KeyspaceTypes {
     ///
     /// # Errors
     /// Returns [`Error::TooLarge`] if a name is empty or too long.
-    pub fn new(key: &str, value: &str) -> Result<KeyspaceTypes> {
+    pub fn new(key_type: &str, value_type: &str) -> Result<KeyspaceTypes> {
         let checked = |name: &str| match name.len() {
             1..=MAX_TYPE_NAME_LENGTH => Ok(name.into()),
             length => Err(Error::TooLarge {
@@ -34,7 +34,7 @@ impl KeyspaceTypes {
                 maximum: MAX_TYPE_NAME_LENGTH as u64,
             }),
         };
-        Ok(KeyspaceTypes { key: checked(key)?, value: checked(value)? })
+        Ok(KeyspaceTypes { key: checked(key_type)?, value: checked(value_type)? })
     }
 
     /// Returns the name of the key type. See [`FromKey::key_type`](crate::FromKey::key_type).

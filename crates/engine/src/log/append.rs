@@ -27,8 +27,9 @@ const MAX_AHEAD: u64 = 4 << 20;
 /// Maximum number of bytes preallocated beyond the last record when the space comes from the disk
 /// reserve.
 const RESERVED_AHEAD: u64 = 8 << 10;
-/// Minimum number of spare bytes after the last record in a file. The next startup truncates them,
-/// which makes the file length durable even if a failed sync lost it.
+/// Minimum number of padding bytes after the last record in a file. The padding ensures that the
+/// next startup truncates the file. That truncation makes the file's length durable, even if an
+/// earlier sync failed to do so.
 const TAIL_PADDING: u64 = 8;
 /// A scratch buffer larger than this is freed after use.
 const SCRATCH_KEPT: usize = 1 << 20;
@@ -58,7 +59,7 @@ pub struct Operation<'a> {
     pub keyspace: KeyspaceNumber,
     /// The key to set or remove.
     pub key: &'a [u8],
-    /// The effect on the key.
+    /// What the operation does to the key.
     pub effect: WriteEffect<'a>,
 }
 
@@ -130,9 +131,9 @@ pub struct ActiveSegment {
     pub offset: u64,
     file: Arc<dyn DiskFile>,
     allocated: u64,
-    /// The kind of write for which the file was last extended, which determines how much reserved
-    /// disk space it could use. Lower-priority writes must not use the preallocated space, or live
-    /// data would gradually consume the disk reserve.
+    /// The kind of write that last extended the file. Depending on that kind, the extension may
+    /// have used reserved disk space. Lower-priority writes must not use the preallocated space, or
+    /// live data would gradually consume the disk reserve.
     claim: SpaceClaim,
 }
 
@@ -176,24 +177,33 @@ impl ActiveSegment {
         Ok(())
     }
 
-    /// Extends the file so that it can hold records up to offset `end`.
+    /// Extends the file so that it can hold records up to offset `end_offset`.
     ///
     /// # Errors
     /// Returns [`Error::DiskFull`], with nothing changed, if there is not enough space, and
     /// [`Error::Io`] on other failures.
-    pub fn extend(&mut self, end: u64, segments: &Segments, claim: SpaceClaim) -> Result<()> {
+    pub fn extend(
+        &mut self,
+        end_offset: u64,
+        segments: &Segments,
+        claim: SpaceClaim,
+    ) -> Result<()> {
         let capacity = self.segment.capacity;
-        let end = (end + TAIL_PADDING).min(capacity);
-        if end <= self.allocated && claim >= self.claim {
+        let end_offset = (end_offset + TAIL_PADDING).min(capacity);
+        if end_offset <= self.allocated && claim >= self.claim {
             return Ok(());
         }
         let step =
             MAX_AHEAD.min(segments.size_limit() / 4).min(segments.reserve.max_preallocation());
         let ahead = (2 * self.allocated).min(self.allocated + step);
-        let ample = ahead.max(FIRST_ALLOCATION).max(end).min(capacity);
-        let near = (end + RESERVED_AHEAD).min(capacity);
-        let attempts =
-            [(ample, SpaceClaim::Growth), (end, SpaceClaim::Growth), (near, claim), (end, claim)];
+        let ample = ahead.max(FIRST_ALLOCATION).max(end_offset).min(capacity);
+        let near = (end_offset + RESERVED_AHEAD).min(capacity);
+        let attempts = [
+            (ample, SpaceClaim::Growth),
+            (end_offset, SpaceClaim::Growth),
+            (near, claim),
+            (end_offset, claim),
+        ];
         let attempts = match claim {
             SpaceClaim::Growth => &attempts[..2],
             // The disk is known to be full, so skip the ordinary allocation attempts, which can be
@@ -234,7 +244,8 @@ pub struct Appender {
     scratch: Vec<u8>,
     /// Bytes appended since the store was opened.
     pub appended: u64,
-    /// Counts keyspace operations, such as clearing, that can remove keys without writing a record.
+    /// The number of operations so far that can remove keys without writing a record, such as
+    /// clearing a keyspace.
     pub keyspace_changes: u64,
     /// The index changes for the most recently appended batch.
     pub changes: Vec<Change>,
@@ -242,7 +253,8 @@ pub struct Appender {
     pub gathered: CommitGroup,
     /// Whether a thread is currently leading a group commit and will check `gathered` again.
     pub has_leader: bool,
-    /// The newest effect on each key that is appended but not yet applied.
+    /// For each key, the newest write that has been appended to the log but not yet applied to the
+    /// index.
     pub in_flight: InFlightWrites,
 }
 
@@ -280,8 +292,8 @@ impl Appender {
         *self.prepared.lock().unwrap_or_else(PoisonError::into_inner) = Some(segment);
     }
 
-    /// Returns the slot for the next segment once the active one is half full, so that the caller
-    /// can create it in advance.
+    /// Once the active segment is half full, returns the slot in which the caller can place the
+    /// next segment after creating it in advance.
     pub fn next_segment_to_prepare(&self) -> Option<PreparedSegment> {
         let active = self.active.as_ref()?;
         let size = active.segment.capacity.min(self.segments.size_limit());
@@ -353,7 +365,8 @@ impl Appender {
 
     /// Switches to a new segment with room for `needed` bytes.
     fn rotate(&mut self, needed: u64, claim: SpaceClaim) -> Result<()> {
-        // An empty segment in the middle of the log would look as if its records were lost.
+        // First retire the active segment if it is unused, because an empty segment in the middle
+        // of the log would look as if it had lost its records.
         self.retire_unused()?;
         let next = self.next_segment(needed, claim)?;
         assert_eq!(next.role, SegmentRole::Log, "only compaction writes segments of survivors");
@@ -407,8 +420,8 @@ impl Appender {
     }
 }
 
-/// Returns how much of the reserved disk space a batch may use, which is the least that any of its
-/// records may use.
+/// Returns how much of the reserved disk space a batch may use. This is the smallest claim of any
+/// record in the batch.
 pub fn space_claim_for_batch<D: Appendable>(drafts: &[D]) -> SpaceClaim {
     drafts.iter().map(Appendable::claim).min().unwrap_or(SpaceClaim::Growth)
 }

@@ -21,7 +21,8 @@ impl FingerprintCache {
         set.is_some_and(|set| set.iter().any(|known| known.load(Relaxed) == fingerprint))
     }
 
-    /// Adds a fingerprint, evicting the oldest one in its set.
+    /// Adds a fingerprint to this set-associative cache, evicting the oldest fingerprint from the
+    /// set that it maps to.
     pub fn add(&self, fingerprint: u64) {
         if self.contains(fingerprint) {
             return;

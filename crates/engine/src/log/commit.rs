@@ -37,8 +37,8 @@ pub struct Change {
     pub sequence: Sequence,
     pub kind: RecordKind,
     pub content: RecordContent,
-    /// The previous record of the key and its length. Valid only while the thread that looked it up
-    /// stays pinned.
+    /// The location and length of the key's previous record. They are valid only while the thread
+    /// that looked them up holds its epoch guard.
     pub old: Option<(Location, u64)>,
     /// The search path to the key in an ordered index, saved for the update that follows.
     pub way: PathHint,
@@ -77,7 +77,7 @@ impl UnsyncedBatch {
 
 /// How to report the result of a batch.
 pub enum CompletionNotifier {
-    /// Wake a thread that waits on the group.
+    /// Wake a thread that is waiting for the commit group to complete.
     Thread,
     /// Invoke a callback on one of the store's threads.
     Call(Box<dyn FnOnce(Result<Sequence>) + Send>),
@@ -164,34 +164,35 @@ impl CommitWaiters {
         }
     }
 
-    /// Makes one of the waiting threads the leader.
+    /// Wakes one of the waiting threads to lead the group commit.
     pub fn request_leader(&self) {
         *self.state.lock().expect("no panic while held") = GroupState::LeaderWanted;
         self.changed.notify_one();
     }
 
-    /// Wakes all threads with the result.
+    /// Publishes the outcome of the commit and wakes all waiting threads.
     pub fn finish(&self, outcome: Result<()>) {
         *self.state.lock().expect("no panic while held") = GroupState::Done(outcome);
         self.changed.notify_all();
     }
 }
 
-/// Maximum time that a commit waits for more writes, which bounds the delay after a disk stall.
+/// Maximum time that a commit waits for more writes. The wait depends on how long the previous
+/// commit took, so without this limit it would be very long after a disk stall.
 const MAX_COMMIT_DELAY: Duration = Duration::from_millis(5);
 
-/// Returns how long a commit may wait to collect as many writes as the previous one, which took
-/// `last`.
+/// Returns how long a commit may be delayed so that it can collect as many writes as the previous
+/// commit. `last_commit_duration` is the duration of the previous commit.
 ///
-/// Without this delay, clients that write again immediately after each reply would split into two
-/// groups that wait for each other's commits, because the first client to return would start a
-/// commit alone.
-pub fn group_commit_delay(last: Duration) -> Duration {
-    (last / 2).min(MAX_COMMIT_DELAY)
+/// Without this delay, the first client to send its next write would start a commit alone. Clients
+/// that write again immediately after each reply would then split into two groups, each waiting for
+/// the other's commit.
+pub fn group_commit_delay(last_commit_duration: Duration) -> Duration {
+    (last_commit_duration / 2).min(MAX_COMMIT_DELAY)
 }
 
-/// Delays a commit until as many writers have arrived as in the previous group, for at most the
-/// [`group_commit_delay`].
+/// Delays a commit until as many writers are waiting as took part in the previous group commit. The
+/// delay is limited to [`group_commit_delay`].
 #[derive(Debug, Default)]
 pub struct CommitDelay {
     pending: AtomicUsize,
@@ -206,12 +207,13 @@ impl CommitDelay {
     }
 
     /// Records the number of batches in a commit and the duration of its sync.
-    pub fn record_commit(&self, group: usize, sync: Duration) {
-        self.last_group.store(group, Ordering::Relaxed);
-        self.last_sync_nanos.store(sync.as_nanos() as u64, Ordering::Relaxed);
+    pub fn record_commit(&self, batch_count: usize, sync_duration: Duration) {
+        self.last_group.store(batch_count, Ordering::Relaxed);
+        self.last_sync_nanos.store(sync_duration.as_nanos() as u64, Ordering::Relaxed);
     }
 
-    /// Waits until as many batches are pending as in the last group, up to the time limit.
+    /// Waits until the number of pending batches reaches the size of the previous commit group, or
+    /// until the group commit delay has elapsed.
     pub fn wait(&self, disk: &dyn Disk) {
         let expected = self.last_group.load(Ordering::Relaxed);
         if self.pending.load(Ordering::Relaxed) >= expected {

@@ -19,8 +19,8 @@ use crate::disk::Disk;
 /// Maximum time that a throttled write waits for compaction. Compaction is also considered stuck
 /// after this long without progress.
 pub const MAX_WAIT: Duration = Duration::from_secs(1);
-/// Throttled writers can accumulate permission to append at most `1 / PART_OF_SEGMENT` of a
-/// segment.
+/// Limits the write credit that throttled writers can accumulate to `1 / PART_OF_SEGMENT` of a
+/// segment's size.
 const PART_OF_SEGMENT: u64 = 4;
 const NO_CEILING: u64 = u64::MAX;
 
@@ -37,8 +37,8 @@ pub enum GarbagePressure {
 #[derive(Debug)]
 pub struct WriteCredit {
     disk: Arc<dyn Disk>,
-    /// The maximum number of bytes that throttled writers can be granted in advance. It also limits
-    /// how much they must make up for after exceeding their allowance while compaction was stuck.
+    /// The maximum credit, in bytes, that throttled writers can accumulate. It also caps the debt
+    /// that they incur by writing beyond their credit while compaction is stuck.
     span: u64,
     appended: AtomicU64,
     /// The value of `appended` beyond which writers must wait. It is only modified while `times` is

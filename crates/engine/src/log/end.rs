@@ -9,7 +9,8 @@ use crate::log::{Appender, Segment, Segments};
 /// Number of times a writer spins on the appender lock before it blocks.
 const SPINS: u32 = 200;
 
-/// The end of the log: the appender, and the mutex that serializes all writes.
+/// The end of the log, where new records are written. It holds the appender behind a mutex that
+/// serializes all writes.
 pub struct LogEnd {
     segments: Arc<Segments>,
     appender: Mutex<Appender>,
@@ -18,7 +19,8 @@ pub struct LogEnd {
 }
 
 impl LogEnd {
-    /// Continues the log in `active`, or in a new segment.
+    /// Creates a `LogEnd` that appends to the `active` segment, or to a new segment if `active` is
+    /// `None`.
     pub fn new(segments: Arc<Segments>, active: Option<Arc<Segment>>, segment_size: u64) -> LogEnd {
         let appender = Mutex::new(Appender::new(Arc::clone(&segments), active, segment_size));
         LogEnd { segments, appender, compacted: AtomicU64::new(0) }

@@ -114,8 +114,8 @@ impl InFlightWrites {
     }
 }
 
-/// Removes a key, and shrinks the map if a large batch has left it sparse, because transactions
-/// have to copy it.
+/// Removes a key, and shrinks the map if a large batch has left it mostly empty. Transactions have
+/// to copy the map, so excess capacity slows them down.
 fn remove_from(keys: &mut Keys, key: &[u8]) {
     const SMALL: usize = 1 << 14;
     keys.remove(key);

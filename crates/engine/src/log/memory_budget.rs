@@ -50,8 +50,9 @@ pub struct MemoryBudget {
     /// Number of bytes that a direct read fetches before the length of its record is known.
     pub usual_length: AtomicU64,
     pub(super) checked_starts: FingerprintCache,
-    /// Fingerprints of verified value pieces. They have their own cache, because the many pieces of
-    /// a few values would otherwise evict all of `checked_starts`.
+    /// Fingerprints of the pieces of values that have already been verified. This cache is separate
+    /// from `checked_starts`, because a few values with many pieces could otherwise evict all of
+    /// its entries.
     pub(super) checked_pieces: FingerprintCache,
 }
 
@@ -106,7 +107,8 @@ impl MemoryBudget {
         if self.is_exceeded() { self.cache.get() } else { None }
     }
 
-    /// Compares the budget with the length of the log, and resizes the cache.
+    /// Checks whether a log of `log_bytes` bytes exceeds the memory budget, and resizes the record
+    /// cache accordingly.
     pub fn update_for_log_size(&self, log_bytes: u64) {
         let mut size = self.size.lock().unwrap_or_else(PoisonError::into_inner);
         let CacheSize { capacity, peak } = &mut *size;

@@ -43,9 +43,9 @@ thread_local! {
 pub enum DiskWaitPolicy {
     /// Reads block for as long as the disk takes.
     Allowed,
-    /// A read of a record that is not in memory fails with
-    /// [`Error::NotInMemory`](crate::Error::NotInMemory), and adds it to the [`CacheMisses`] of its
-    /// thread.
+    /// Reading a record that is not in memory fails with
+    /// [`Error::NotInMemory`](crate::Error::NotInMemory), and the record is added to the current
+    /// thread's [`CacheMisses`].
     Refused,
 }
 
@@ -80,9 +80,10 @@ impl Drop for Restored {
     }
 }
 
-/// Runs `read` so that reading a record longer than `bytes` fails with
-/// [`Error::LongRecord`](crate::Error::LongRecord). The first read of a record verifies all of its
-/// bytes, even if only its start is needed. `read` must not write to a store.
+/// Runs `read` with a limit on the record length. Reading a record longer than `bytes` fails with
+/// [`Error::LongRecord`](crate::Error::LongRecord). The limit is useful even if only the start of a
+/// record is needed, because the first read of a record verifies all of its bytes. `read` must not
+/// write to a store.
 #[inline(always)]
 pub fn with_max_record_length<T>(bytes: usize, read: impl FnOnce() -> T) -> T {
     struct Restored(usize);
@@ -100,12 +101,14 @@ pub(super) fn exceeds_max_record_length(record_length: usize) -> bool {
     record_length > LONGEST_RECORD.get()
 }
 
-/// How much data a read needs around its record, which determines the cache that receives it.
+/// How much of the data around a record a read needs. This determines which cache the data is
+/// loaded into.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FetchScope {
     /// Only the record is needed, so it goes into the record cache.
     Record,
-    /// The record is part of a range scan, so it goes into the page cache.
+    /// The record is needed for a range scan, so it is loaded into the page cache instead of the
+    /// record cache.
     Range,
     /// The surrounding records are needed too, as in a search through sorted records.
     Neighbours,
@@ -134,8 +137,8 @@ impl Miss {
         Segment::are_adjacent(&self.location, &next.location)
     }
 
-    /// Returns whether this miss is part of a range and starts on the same page as `next`, which
-    /// must be in the same segment.
+    /// Returns whether this cache miss is part of a range read and starts on the same page as the
+    /// miss `next`. Both misses must be in the same segment.
     fn shares_page_of_range(&self, next: &Miss) -> bool {
         self.need == FetchScope::Range
             && self.location.offset() / PAGE == next.location.offset() / PAGE
@@ -174,8 +177,8 @@ impl CacheMisses {
         CacheMisses(NOTED.take())
     }
 
-    pub(crate) fn record_miss(segment: &Segment, offset: u64, need: FetchScope) {
-        let miss = Miss::new(segment, offset, need);
+    pub(crate) fn record_miss(segment: &Segment, offset: u64, scope: FetchScope) {
+        let miss = Miss::new(segment, offset, scope);
         NOTED.with_borrow_mut(|noted| {
             if noted.len() < MAX_RECORDED_MISSES {
                 noted.push(miss);
@@ -188,8 +191,8 @@ impl CacheMisses {
         CacheMisses(vec![Miss::new(segment, offset, FetchScope::Record)])
     }
 
-    /// Returns whether only a single record is missing, in which case the fetch is too short to
-    /// delay others.
+    /// Returns whether only a single record has to be fetched from disk. Such a fetch is quick
+    /// enough that it does not delay other fetches.
     pub fn is_single_record(&self) -> bool {
         matches!(self.0[..], [Miss { need: FetchScope::Record, .. }])
     }
@@ -225,7 +228,8 @@ impl CacheMisses {
         }
         for run in self.0.chunk_by(Miss::is_next_to) {
             segments.memory.disk_reads.fetch_add(1, Ordering::Relaxed);
-            // Reading the last record on a page also loads the earlier ones.
+            // Wait only for the last record on each page, because reading it also loads the earlier
+            // records on that page.
             for misses in run.chunk_by(Miss::shares_page_of_range) {
                 misses[misses.len() - 1].wait(segments);
             }
@@ -233,8 +237,8 @@ impl CacheMisses {
     }
 
     /// Loads records into the record cache with concurrent direct reads, which take less than half
-    /// the CPU time of reads through the page cache. Large records and failed reads remain in their
-    /// miss lists.
+    /// the CPU time of reads through the page cache. Records that are large or could not be read
+    /// are not loaded, and stay in their lists of cache misses.
     pub(crate) fn fetch_with_direct_io<'m>(
         all: impl IntoIterator<Item = &'m mut CacheMisses>,
         segments: &Segments,

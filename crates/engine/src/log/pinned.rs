@@ -21,9 +21,9 @@ pub struct PinnedBytes {
 }
 
 impl PinnedBytes {
-    /// Borrows `value`, which was just read from the record at `offset`. The caller must have
-    /// stayed pinned since it found the record. Returns `None` if the value is small enough to
-    /// copy, is compressed, or is in an unmapped file.
+    /// Borrows `value`, which was just read from the record at `offset`. The caller must have held
+    /// its epoch guard continuously since it looked up the record. Returns `None` if the value is
+    /// small enough to copy, is compressed, or is in an unmapped file.
     pub fn new(
         segment: &Arc<Segment>,
         guard: &Guard,

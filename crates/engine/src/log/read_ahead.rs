@@ -106,8 +106,8 @@ impl<T: Copy + Into<Location>> ReadQueue<T> {
 
 /// Starts reading the records at the given locations in the background, ignoring those whose
 /// segment has been removed.
-pub fn start_read_ahead(segments: &Segments, places: Vec<Location>) {
-    announce_parts(segments, parts(places, MAX_DISTANCE));
+pub fn start_read_ahead(segments: &Segments, locations: Vec<Location>) {
+    announce_parts(segments, parts(locations, MAX_DISTANCE));
 }
 
 fn announce_parts(segments: &Segments, parts: Vec<(Location, Range<u64>)>) {
@@ -119,7 +119,8 @@ fn announce_parts(segments: &Segments, parts: Vec<(Location, Range<u64>)>) {
     }
 }
 
-/// Returns the leading locations that add up to about [`BATCH`] bytes, and always at least one.
+/// Takes locations from the start of `places` until they cover about [`BATCH`] bytes. The first
+/// location is always included.
 fn first_batch(places: impl Iterator<Item = Location>, most: u64) -> Vec<Location> {
     let mut batch: Vec<Location> = Vec::new();
     let mut bytes: u64 = 0;

@@ -23,7 +23,8 @@ use crate::reclaim::{Guard, RcuCell, pin};
 pub const LONGEST: u64 = 16 << 10;
 /// Per-entry overhead of the hash tables and the allocator, in bytes.
 const OVERHEAD: u64 = 112;
-/// The weight of a typical entry, which determines how many evicted keys the policy remembers.
+/// The size of a typical cache entry, in bytes. It determines how many evicted keys the eviction
+/// policy remembers.
 const USUAL_WEIGHT: u64 = 512;
 /// Capacity in bytes of each independently locked cache shard. A shard blocks its readers while its
 /// table grows.
@@ -31,8 +32,8 @@ const SHARD_BYTES: u64 = 4 << 20;
 const MAX_SHARDS: u64 = 1024;
 /// Fraction of the capacity reserved for entries that have been used more than once.
 const HOT_SHARE: f64 = 0.9;
-/// An access counts as reuse only after this many further insertions. Earlier accesses are
-/// attributed to the request that loaded the entry.
+/// An access to a cached entry counts as reuse only once this many other entries have been inserted
+/// after it. Earlier accesses are assumed to come from the request that loaded the entry.
 const SAME_REQUEST: u32 = 1024;
 
 /// Identifies a cached record by its segment ID and offset.
@@ -80,8 +81,8 @@ pub struct RecordCache {
     /// shrink.
     entries: RcuCell<Entries>,
     insertions: AtomicU32,
-    /// The effective [`SAME_REQUEST`] threshold, which is lower in a small cache because entries
-    /// would not survive that long.
+    /// The [`SAME_REQUEST`] threshold in effect for this cache. A small cache uses a lower value,
+    /// because its entries would be evicted before they reached the full threshold.
     same_request: u32,
 }
 
@@ -108,28 +109,28 @@ impl RecordCache {
 
     /// Returns the bytes of a cached record, and counts the access for the eviction policy.
     #[inline]
-    pub fn get(&self, place: RecordCacheKey) -> Option<Arc<[u8]>> {
+    pub fn get(&self, key: RecordCacheKey) -> Option<Arc<[u8]>> {
         let guard = pin();
-        let Entry { record, inserted } = self.entries(&guard).peek(&place)?;
+        let Entry { record, inserted } = self.entries(&guard).peek(&key)?;
         if self.insertions.load(Ordering::Relaxed).wrapping_sub(inserted) > self.same_request {
-            self.entries(&guard).get(&place);
+            self.entries(&guard).get(&key);
         }
         Some(record)
     }
 
-    pub fn contains(&self, place: RecordCacheKey) -> bool {
-        self.entries(&pin()).contains_key(&place)
+    pub fn contains(&self, key: RecordCacheKey) -> bool {
+        self.entries(&pin()).contains_key(&key)
     }
 
     /// Adds a record whose checksum has been verified.
-    pub fn insert(&self, place: RecordCacheKey, record: Arc<[u8]>) {
+    pub fn insert(&self, key: RecordCacheKey, record: Arc<[u8]>) {
         let inserted = self.insertions.fetch_add(1, Ordering::Relaxed);
-        self.entries(&pin()).insert(place, Entry { record, inserted });
+        self.entries(&pin()).insert(key, Entry { record, inserted });
     }
 
     /// Removes a record from the cache. Returns whether it was present.
-    pub fn remove(&self, place: RecordCacheKey) -> bool {
-        self.entries(&pin()).remove(&place).is_some()
+    pub fn remove(&self, key: RecordCacheKey) -> bool {
+        self.entries(&pin()).remove(&key).is_some()
     }
 
     /// Changes the capacity, evicting entries as necessary.
@@ -143,8 +144,8 @@ impl RecordCache {
         let guard = pin();
         let old = self.entries(&guard);
         self.entries.replace(Some(no_entries(capacity)), &guard);
-        // Free the entries now, because deferred reclamation might leave that work to a worker
-        // thread.
+        // Free the old entries now. If they were left to deferred reclamation, a worker thread
+        // might have to spend its time freeing them.
         old.clear();
     }
 

@@ -9,7 +9,7 @@
 //!                                     └────────────── the reserve ───────────────┘
 //! ```
 //!
-//! Each write carries a [`SpaceClaim`], which determines how far into the reserve it may reach.
+//! Each write carries a [`SpaceClaim`], which determines how much of the reserve it may use.
 //! Whether the write is accepted depends only on the *spare* space (the free space plus the
 //! reserve) and on the *garbage* that compaction can reclaim. No allowance is carried over between
 //! writes.
@@ -58,27 +58,28 @@ const MIN_SHARE: u64 = 4 * BLOCK;
 const MAX_FOR_REMOVES: u64 = 192 << 20;
 /// Maximum space reserved for updates, in bytes.
 const MAX_FOR_UPDATES: u64 = 64 << 20;
-/// Tombstones count as reclaimable garbage only where they exceed `1 / TOLERATED_TOMBSTONES` of the
-/// log, because dropping them may require rewriting every segment.
+/// Tombstones are tolerated up to the size of the log divided by this value, and only the excess
+/// counts as reclaimable garbage. The reason is that dropping tombstones may require rewriting
+/// every segment.
 pub const TOMBSTONE_TOLERANCE_DIVISOR: u64 = 256;
 /// Maximum free space at which the disk counts as nearly full, in bytes.
 const MAX_MARGIN: u64 = 1 << 30;
 /// Maximum size of the reserve file in bytes.
 const CAPACITY: u64 = 1 << 30;
-/// How long a [request for disk space](DiskReserve::request_space) stays in effect. Without a limit,
-/// garbage that compaction cannot reclaim would block all writers indefinitely.
+/// How long a [request for disk space](DiskReserve::request_space) stays in effect. Without a
+/// limit, garbage that compaction cannot reclaim would block all writers indefinitely.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How full the disk of a store is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DiskFullness {
-    /// The store can grow by a tenth or more.
+    /// There is enough free space for the store to grow by at least 10 %.
     Ample,
-    /// The store can grow by less than a tenth.
+    /// The remaining space allows the store to grow by less than a tenth.
     Nearly,
     /// There is only room for a few more writes that grow the store. Leaders of replicated logs
-    /// start rejecting such writes at this level, so that every replica has space for those already
-    /// accepted.
+    /// start rejecting such writes at this level, so that every replica has space for the writes
+    /// that have already been accepted.
     Tight,
     /// Writes that grow the store are rejected. Updates and removals use the reserve.
     Full,
@@ -96,8 +97,8 @@ pub enum SpaceClaim {
     Growth,
     /// A write that changes existing data and may add a little, such as a deadline.
     Update,
-    /// A write that copies the part of some data that is being kept, so that the original can be
-    /// removed. Such a write must leave enough space for the removal itself.
+    /// A write that helps to delete part of some data, by copying the remainder so that the
+    /// original can be removed. Such a write must leave enough space for that removal.
     Remainder,
     /// A write that does not increase the amount of live data. Replicated log entries also use this
     /// claim, because their leader has already checked for space.
@@ -127,11 +128,16 @@ pub struct ReserveQuotas {
 }
 
 impl ReserveQuotas {
-    /// Computes how much disk space to reserve for each purpose. The log is `log` bytes long,
-    /// contains `garbage` reclaimable bytes, and consists of `segments` segments of at most
-    /// `segment_size` bytes.
-    pub fn of(log: u64, garbage: u64, segments: u64, segment_size: u64) -> ReserveQuotas {
-        let part = |share: u64| (log / share).max(MIN_SHARE);
+    /// Computes how much disk space to reserve for each purpose. The log is `log_bytes` bytes long,
+    /// contains `garbage_bytes` reclaimable bytes, and consists of `segment_count` segments of at
+    /// most `segment_size` bytes.
+    pub fn of(
+        log_bytes: u64,
+        garbage_bytes: u64,
+        segment_count: u64,
+        segment_size: u64,
+    ) -> ReserveQuotas {
+        let part = |share: u64| (log_bytes / share).max(MIN_SHARE);
         ReserveQuotas {
             updates: part(64).min(MAX_FOR_UPDATES),
             removes: part(64).min(MAX_FOR_REMOVES),
@@ -139,9 +145,9 @@ impl ReserveQuotas {
             // The space reserved for compaction may be less than one segment, in which case
             // segments are rewritten incrementally.
             compaction: part(16).min(segment_size.max(MIN_SHARE)),
-            manifest: 4 * BLOCK + 32 * segments,
+            manifest: 4 * BLOCK + 32 * segment_count,
             margin: part(32).min(MAX_MARGIN),
-            garbage,
+            garbage: garbage_bytes,
             unsettled: 0,
         }
     }
@@ -169,7 +175,8 @@ impl ReserveQuotas {
         (rounded + self.bulk_removal).min(CAPACITY)
     }
 
-    /// Returns the space that removals must always leave for compaction.
+    /// Returns how many bytes of disk space are kept for compaction. Even writes that remove keys
+    /// must not use them.
     fn kept_for_compaction(&self, spare: u64) -> u64 {
         self.compaction.min(spare.saturating_add(self.garbage).saturating_sub(self.manifest) / 2)
     }
@@ -190,7 +197,8 @@ impl ReserveQuotas {
         }
     }
 
-    /// Returns how many of the `spare` (free or reserved) bytes the given kind of write may use.
+    /// Returns how many bytes the given kind of write may use. `spare` is the sum of the free and
+    /// the reserved disk space.
     fn room(&self, claim: SpaceClaim, spare: u64) -> u64 {
         spare.saturating_sub(self.left_by(claim, spare))
     }
@@ -323,18 +331,19 @@ pub struct DiskReserve {
     /// Size in bytes of the last allocation that failed for lack of space, or 0 if one has
     /// succeeded since.
     refused: AtomicU64,
-    /// Whether the last check found that the store can grow by a tenth or more.
+    /// Whether the last check found enough free disk space for the store to grow by at least a
+    /// tenth.
     is_ample: AtomicBool,
     /// The number of bytes reserved for removals in addition to their ordinary share.
     bulk_removal: AtomicU64,
 }
 
 impl DiskReserve {
-    pub fn new(disk: Arc<dyn Disk>, names: &StorePaths) -> DiskReserve {
+    pub fn new(disk: Arc<dyn Disk>, paths: &StorePaths) -> DiskReserve {
         DiskReserve {
             disk,
-            path: names.reserve_path(),
-            folder: names.folder().to_owned(),
+            path: paths.reserve_path(),
+            folder: paths.folder().to_owned(),
             state: Mutex::default(),
             last_check: Mutex::default(),
             is_short: AtomicBool::new(false),
@@ -353,24 +362,28 @@ impl DiskReserve {
     }
 
     /// Updates how many bytes are set aside for each purpose, without resizing the reserve file.
-    pub fn set_quotas(&self, shares: ReserveQuotas) {
-        self.state().shares = shares;
+    pub fn set_quotas(&self, quotas: ReserveQuotas) {
+        self.state().shares = quotas;
     }
 
-    /// Grows the reserve file to the size that the log will need `soon`. If the disk is too full
-    /// for that, takes as much space as possible, up to the size that the log needs `now`.
+    /// Grows the reserve file to the total of `upcoming_quotas`. If the disk is too full for that,
+    /// takes as much space as possible, up to the total of `current_quotas`.
     ///
     /// # Errors
     /// Returns [`Error::DiskFull`] if the reserve could not be fully restored, and [`Error::Io`] on
     /// other failures.
-    pub fn replenish(&self, now: ReserveQuotas, soon: ReserveQuotas) -> Result<()> {
+    pub fn replenish(
+        &self,
+        current_quotas: ReserveQuotas,
+        upcoming_quotas: ReserveQuotas,
+    ) -> Result<()> {
         let mut state = self.state();
-        state.shares = now;
+        state.shares = current_quotas;
         let restored = self.open(&mut state, Missing::Create).and_then(|()| {
             let file = state.file.as_ref().expect("it was made if it was missing");
-            self.resize(&**file, now.total(), soon.total())
+            self.resize(&**file, current_quotas.total(), upcoming_quotas.total())
         });
-        self.is_short.store(state.held() < now.total(), Ordering::Release);
+        self.is_short.store(state.held() < current_quotas.total(), Ordering::Release);
         drop(state);
         self.refresh_fullness();
         restored
@@ -401,8 +414,8 @@ impl DiskReserve {
         self.disk.free_space(&self.folder).unwrap_or(0)
     }
 
-    /// Returns how many bytes are set aside for each purpose, and the total of the free and
-    /// reserved bytes.
+    /// Returns the reserve's quota for each purpose, and the sum of the free disk space and the
+    /// space that the reserve holds. All values are in bytes.
     fn measure(&self) -> (ReserveQuotas, u64) {
         let mut state = self.state();
         let _ = self.open(&mut state, Missing::Leave);
@@ -422,7 +435,8 @@ impl DiskReserve {
         shares.room(claim, spare.min(shares.total()))
     }
 
-    /// Returns how many bytes compaction is guaranteed, regardless of concurrent writes.
+    /// Returns how many bytes of disk space are guaranteed to be available to compaction,
+    /// regardless of concurrent writes.
     pub fn guaranteed_compaction_bytes(&self) -> u64 {
         let (shares, spare) = self.measure();
         shares.kept_for_compaction(spare).min(shares.room(SpaceClaim::Compaction, spare))
@@ -435,7 +449,8 @@ impl DiskReserve {
         shares.is_worth_compacting(spare)
     }
 
-    /// Shrinks the reserve file by about `bytes`, as far as `claim` allows.
+    /// Shrinks the reserve file by about `bytes`, but releases no more space than a write with the
+    /// given `claim` may use.
     pub fn release(&self, claim: SpaceClaim, bytes: u64) -> ReleaseOutcome {
         let mut state = self.state();
         if self.open(&mut state, Missing::Leave).is_err() {

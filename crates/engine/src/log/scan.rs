@@ -14,8 +14,8 @@ use crate::record::{self, BatchPosition, Header, Record, RecordDecodeError};
 const WINDOW: usize = 256 << 10;
 /// A page of zeros, which is what unwritten space contains.
 const PAGE: [u8; 4096] = [0; 4096];
-/// The search for the next valid record gives up after checksumming this multiple of the searched
-/// range.
+/// Limits the search for the next valid record. The search gives up once the number of bytes that
+/// it has checksummed exceeds the length of the searched range by this factor.
 const SEARCH_EFFORT: u64 = 64;
 
 /// What the scanner found at its position.
@@ -122,8 +122,8 @@ impl<'a> Scanner<'a> {
         self.plausible = Some(last.next()..=Sequence(last.max(newest).0 + most + 1));
     }
 
-    /// Restricts searches to sequence numbers of at least `first`, for when an unknown number of
-    /// records has been lost.
+    /// Makes the search for records accept any sequence number from `first` upward. Use this when
+    /// an unknown number of records has been lost.
     pub fn expect_sequences_from(&mut self, first: Sequence) {
         self.plausible = Some(first..=Sequence(u64::MAX));
     }
@@ -141,9 +141,9 @@ impl<'a> Scanner<'a> {
         self.offset = offset;
     }
 
-    /// Seeks to the start of `part`, and limits read-ahead to its end.
-    pub fn seek_to_range(&mut self, part: Range<u64>) {
-        (self.offset, self.part_end) = (part.start, part.end);
+    /// Seeks to the start of `range`, and limits read-ahead to its end.
+    pub fn seek_to_range(&mut self, range: Range<u64>) {
+        (self.offset, self.part_end) = (range.start, range.end);
     }
 
     /// Reads the record at the current position and advances past it.
@@ -183,8 +183,9 @@ impl<'a> Scanner<'a> {
     }
 
     /// Searches past the invalid data at the current position for the first valid record that
-    /// `wanted` accepts, without advancing. `wanted` receives the record's offset and the offset up
-    /// to which it proves the segment synced.
+    /// `wanted` accepts. The scanner's position does not change. `wanted` receives two offsets:
+    /// that of the record, and the offset up to which the segment had been synced according to the
+    /// record's header.
     ///
     /// # Errors
     /// Returns [`Error::Io`] if the file cannot be read.
@@ -330,15 +331,16 @@ pub struct BatchTracker {
 }
 
 impl BatchTracker {
-    /// Starts at `offset`, where a batch begins.
+    /// Creates a tracker that starts at `offset`, which must be the beginning of a batch.
     pub fn new(offset: u64) -> BatchTracker {
         BatchTracker { start: offset }
     }
 
-    /// Processes a record that ends at offset `end`. Returns whether it completes its batch.
-    pub fn follow(&mut self, record: &Record<'_>, end: u64) -> bool {
+    /// Advances past a record that ends at offset `end_offset`. Returns whether the record is the
+    /// last of its batch.
+    pub fn follow(&mut self, record: &Record<'_>, end_offset: u64) -> bool {
         if record.batch == BatchPosition::Ends {
-            self.start = end;
+            self.start = end_offset;
         }
         record.batch == BatchPosition::Ends
     }

@@ -87,7 +87,8 @@ enum State {
     Paused(Duration),
 }
 
-/// The runs of a segment up to offset `end`, in log order.
+/// The runs of a segment up to offset `end`, in log order. A run is a sequence of adjacent records
+/// in the same section.
 #[derive(Debug)]
 struct Listing {
     runs: Vec<Run>,

@@ -74,16 +74,16 @@ pub struct Segment {
     /// The monotonic time in milliseconds until which compaction skips this segment.
     compaction_resumes_at: AtomicU64,
     stale: AtomicU64,
-    /// Bytes of records that compaction has copied elsewhere. They are counted as stale once it
-    /// finishes.
+    /// Total size of the records that a running compaction has copied out of this segment, in
+    /// bytes. They are counted as stale once the compaction finishes.
     copied: AtomicU64,
     tombstones: AtomicU64,
     newest_tombstone: AtomicU64,
     expiring: AtomicU64,
     entries: AtomicU64,
-    /// Number of active guards that keep compaction from moving values in this segment. A value
-    /// must stay in place while a record that refers to it is not yet indexed, or may be read again
-    /// by a replicated log.
+    /// Number of active guards that keep compaction from moving values in this segment. If a record
+    /// refers to a value, that value must stay in place until the record has been indexed, and for
+    /// as long as a replicated log may read the record again.
     held_values: AtomicU64,
     /// Total number of calls to `acquire_value_hold` on this segment since the store was opened.
     holds: AtomicU64,
@@ -262,7 +262,8 @@ impl Segment {
         self.tombstones.store(old.tombstones.min(records), Ordering::Relaxed);
     }
 
-    /// Retains the segment for one more entry that a replicated log may read again.
+    /// Increments the number of entries in this segment that a replicated log may read again. The
+    /// segment is retained as long as it has such entries.
     pub fn retain_for_log_entry(&self) {
         self.entries.fetch_add(1, Ordering::AcqRel);
     }
@@ -279,8 +280,8 @@ impl Segment {
     }
 
     /// Prevents compaction from moving the segment's values until
-    /// [`release_value_hold`](Segment::release_value_hold) is called. The caller must hold the index writer
-    /// lock and have found the value's record in the index.
+    /// [`release_value_hold`](Segment::release_value_hold) is called. The caller must hold the
+    /// index writer lock and have found the value's record in the index.
     pub fn acquire_value_hold(&self) {
         self.held_values.fetch_add(1, Ordering::SeqCst);
         self.holds.fetch_add(1, Ordering::SeqCst);
@@ -292,8 +293,9 @@ impl Segment {
         assert!(before > 0, "a value is released once");
     }
 
-    /// Returns how many times `acquire_value_hold` has been called since the store was opened. While the
-    /// count is unchanged, no new record refers to a value in this segment.
+    /// Returns how many times `acquire_value_hold` has been called since the store was opened. If
+    /// two calls return the same count, no new reference to a value in this segment was created
+    /// between them.
     pub fn total_value_holds(&self) -> u64 {
         self.holds.load(Ordering::SeqCst)
     }
@@ -364,11 +366,12 @@ impl Segment {
         u128::from(self.compaction_resumes_at.load(Ordering::Relaxed)) > now.as_millis()
     }
 
-    /// Makes compaction skip the segment until the monotonic time `end`, or until it is repaired if
-    /// `end` is `None`.
-    pub fn pause_compaction(&self, end: Option<Duration>) {
-        let end = end.and_then(|end| u64::try_from(end.as_millis()).ok()).unwrap_or(u64::MAX);
-        self.compaction_resumes_at.store(end, Ordering::Relaxed);
+    /// Makes compaction skip the segment until the monotonic time `until`, or until it is repaired
+    /// if `until` is `None`.
+    pub fn pause_compaction(&self, until: Option<Duration>) {
+        let until =
+            until.and_then(|until| u64::try_from(until.as_millis()).ok()).unwrap_or(u64::MAX);
+        self.compaction_resumes_at.store(until, Ordering::Relaxed);
     }
 
     /// Lets compaction try the segment again, for example after a repair.
@@ -428,8 +431,8 @@ impl Segment {
         self.copied.store(0, Ordering::Relaxed);
     }
 
-    /// Returns the bytes of records that have been copied elsewhere but are not counted as stale in
-    /// `usage`.
+    /// Returns the total size in bytes of the records that have been copied to another segment but
+    /// that `usage` does not yet count as stale.
     pub fn copied_bytes(&self, usage: &SegmentUsage) -> u64 {
         let others = self.total_record_bytes().saturating_sub(usage.stale + usage.tombstones);
         self.copied.load(Ordering::Relaxed).min(others)
@@ -441,9 +444,9 @@ impl Segment {
         self.newest_tombstone.fetch_max(sequence.0, Ordering::Relaxed);
     }
 
-    /// Adds `records` to the count of records that have an expiry time.
-    pub fn add_expiring_records(&self, records: u64) {
-        self.expiring.fetch_add(records, Ordering::Relaxed);
+    /// Adds `count` to the count of records that have an expiry time.
+    pub fn add_expiring_records(&self, count: u64) {
+        self.expiring.fetch_add(count, Ordering::Relaxed);
     }
 
     /// Remembers the synced offset that the on-disk manifest now contains.

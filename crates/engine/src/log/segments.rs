@@ -89,15 +89,15 @@ pub struct Segments {
 impl Segments {
     /// Creates an empty set for the store that `manifest` describes. Segments are added with
     /// [`open_existing`](Segments::open_existing).
-    pub fn new(options: &Options, names: &StorePaths, manifest: &Manifest) -> Segments {
+    pub fn new(options: &Options, paths: &StorePaths, manifest: &Manifest) -> Segments {
         let disk = Arc::clone(&options.disk);
         let fence = WriteFence::default();
         if options.access == StoreAccess::ReadOnly {
-            fence.raise(&Error::ReadOnly { path: names.directory().to_owned() });
+            fence.raise(&Error::ReadOnly { path: paths.directory().to_owned() });
         }
         Segments {
             clock: ExpiryClock::new(Arc::clone(&disk), manifest.clock, options.timekeeper),
-            reserve: DiskReserve::new(Arc::clone(&disk), names),
+            reserve: DiskReserve::new(Arc::clone(&disk), paths),
             credit: WriteCredit::new(Arc::clone(&disk), options.segment_size),
             snapshots: Snapshots::new(options),
             memory: Arc::new(MemoryBudget::new(options.memory_budget)),
@@ -105,7 +105,7 @@ impl Segments {
             segment_size: options.segment_size,
             size_limit: AtomicU64::new(u64::MAX),
             disk,
-            names: names.clone(),
+            names: paths.clone(),
             fence,
             store: manifest.store,
             hash_seed: HashSeed(manifest.hash_seed),
@@ -155,8 +155,8 @@ impl Segments {
         self.registry().by_id.range(id..).next().map(|(_, segment)| Arc::clone(segment))
     }
 
-    /// Returns the segment with the given ID if `Deadline` records may refer to it, without taking
-    /// a lock.
+    /// Looks up a segment by ID without taking a lock. Only finds segments whose values may be
+    /// referenced by `Deadline` records.
     pub fn get_if_referenced<'g>(
         &'g self,
         id: SegmentId,
@@ -187,11 +187,11 @@ impl Segments {
     pub fn acquire_value_hold(
         &self,
         segment: &Arc<Segment>,
-        place: ValuePointer,
+        pointer: ValuePointer,
     ) -> ValueHoldGuard {
         segment.acquire_value_hold();
         self.mark_referenced(segment);
-        ValueHoldGuard { segment: Arc::clone(segment), place }
+        ValueHoldGuard { segment: Arc::clone(segment), place: pointer }
     }
 
     /// Returns all segments, sorted by ID.
@@ -279,8 +279,9 @@ impl Segments {
             segment.set_sealed();
         }
         if let Err(error) = self.save_manifest() {
-            // The failure is harmless unless it fenced the store, because the old manifest's view
-            // (open, and synced up to an earlier offset) remains valid.
+            // Ignore the error unless it has fenced the store. The old manifest describes these
+            // segments as open and synced up to an earlier offset, which is still a valid
+            // description.
             self.fence.check().map_err(|_| error)?;
         }
         // Hold the registry lock, so that the store cannot be closed and then opened by another
@@ -289,7 +290,8 @@ impl Segments {
         self.fence.check()?;
         for segment in segments {
             let path = &segment.path;
-            // Trailing zeros do no harm, so an error here must not fail a durable write.
+            // Ignore errors. A failed truncation only leaves harmless trailing zeros, and must not
+            // cause a durable write to fail.
             let _ = segment.file().truncate(segment.end());
             if let Ok(file) = self.disk.open(path, Access::ReadOnly) {
                 segment.set_file(file);
@@ -298,9 +300,11 @@ impl Segments {
         Ok(())
     }
 
-    /// Returns whether a segment's file may be truncated, which requires that no value is borrowed
-    /// from it, no snapshot exists, and it has no other hard link, such as from a backup. Call this
-    /// after all earlier readers have finished.
+    /// Returns whether a segment's file may be truncated. This requires that no value is borrowed
+    /// from the segment, that no snapshot exists, and that the file has no other hard link, such as
+    /// one from a backup.
+    ///
+    /// Call this only after all earlier readers have finished.
     pub fn may_truncate(&self, segment: &Segment) -> bool {
         !segment.is_pinned()
             && !self.snapshots.has_active_snapshots()
@@ -320,7 +324,8 @@ impl Segments {
         // process during the truncation.
         let _registry = self.registry();
         self.fence.check()?;
-        // If this fails, the space is freed when the segment is removed.
+        // A failure to truncate the file is ignored. The space is then freed when the segment is
+        // removed.
         let file = self.disk.open(&segment.path, Access::ReadWrite { capacity });
         if file.is_ok_and(|file| file.truncate(end).is_ok())
             && let Ok(file) = self.disk.open(&segment.path, Access::ReadOnly)
@@ -373,13 +378,14 @@ impl Segments {
         let _ = self.disk.remove(&segment.path);
         let free = Arc::clone(&self.free);
         let slot = segment.slot;
-        // Only queue the slot here, because this deferred action may run on any thread. If that
-        // thread retired the segment, the memory would not be freed until the same thread retired
-        // something else, which may never happen.
+        // The deferred action only queues the slot and does not retire the segment, because the
+        // action may run on any thread. Memory that a thread retires is not freed until the same
+        // thread retires something else, which an arbitrary thread may never do.
         defer(&pin(), move || free.lock().expect("no panic while held").left.push(slot));
     }
 
-    /// Frees removed segments that no reader can reach, and the disk space of their files.
+    /// Frees the removed segments that no reader can reach any more, which also releases the disk
+    /// space of their files.
     pub fn release_retired_segments(&self) {
         let left = std::mem::take(&mut self.free.lock().expect("no panic while held").left);
         for slot in left {

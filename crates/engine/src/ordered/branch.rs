@@ -16,9 +16,9 @@ impl Keys {
         self.ends.len()
     }
 
-    pub fn get(&self, at: usize) -> &[u8] {
-        let start = at.checked_sub(1).map_or(0, |before| self.ends[before]);
-        &self.bytes[start..self.ends[at]]
+    pub fn get(&self, index: usize) -> &[u8] {
+        let start = index.checked_sub(1).map_or(0, |before| self.ends[before]);
+        &self.bytes[start..self.ends[index]]
     }
 
     pub fn iter(&self) -> impl Iterator<Item = &[u8]> {
@@ -79,13 +79,13 @@ impl Branch {
         self.children.push(child);
     }
 
-    /// Replaces the child at index `at` with the children of `new`, which must not be empty.
-    pub fn replace(&mut self, at: usize, new: &Branch) {
+    /// Replaces the child at `index` with the children of `replacement`, which must not be empty.
+    pub fn replace(&mut self, index: usize, replacement: &Branch) {
         let mut separators = Keys::default();
-        separators.push_all(&self.separators, 0..at);
-        separators.push_all(&new.separators, 0..new.separators.len());
-        separators.push_all(&self.separators, at..self.separators.len());
-        self.children.splice(at..=at, new.children.iter().copied());
+        separators.push_all(&self.separators, 0..index);
+        separators.push_all(&replacement.separators, 0..replacement.separators.len());
+        separators.push_all(&self.separators, index..self.separators.len());
+        self.children.splice(index..=index, replacement.children.iter().copied());
         self.separators = separators;
     }
 
@@ -101,14 +101,15 @@ impl Branch {
         self.separators = separators;
     }
 
-    /// Replaces the children at `at` and `at + 1` with `merged`, which holds the contents of both.
-    pub fn join(&mut self, at: usize, merged: Child) {
+    /// Replaces the children at `left_index` and `left_index + 1` with `merged`, which holds the
+    /// contents of both.
+    pub fn join(&mut self, left_index: usize, merged: Child) {
         let mut separators = Keys::default();
-        separators.push_all(&self.separators, 0..at);
-        separators.push_all(&self.separators, at + 1..self.separators.len());
+        separators.push_all(&self.separators, 0..left_index);
+        separators.push_all(&self.separators, left_index + 1..self.separators.len());
         self.separators = separators;
-        self.children[at] = merged;
-        self.children.remove(at + 1);
+        self.children[left_index] = merged;
+        self.children.remove(left_index + 1);
     }
 
     /// Returns a copy of the children in `range` and the separators between them.

@@ -8,13 +8,13 @@ use std::cmp::Ordering;
 use super::sync::AtomicU64;
 use super::sync::Ordering::Relaxed;
 
-/// Returns the eight bytes of `key` starting at offset `at` as a big-endian word, padded with
+/// Returns the eight bytes of `key` starting at `offset` as a big-endian word, padded with
 /// zeros.
 #[inline]
-pub fn key_word_at(key: &[u8], at: usize) -> u64 {
-    match key.get(at..).and_then(<[u8]>::first_chunk) {
+pub fn key_word_at(key: &[u8], offset: usize) -> u64 {
+    match key.get(offset..).and_then(<[u8]>::first_chunk) {
         Some(bytes) => u64::from_be_bytes(*bytes),
-        None => short_word(key, at),
+        None => short_word(key, offset),
     }
 }
 

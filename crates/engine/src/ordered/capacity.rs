@@ -49,7 +49,8 @@ impl Limits {
 #[derive(Debug)]
 pub struct TreeCapacity {
     limits: Limits,
-    /// How many more keys the published version can hold, including the reserve.
+    /// Number of keys that can still be added to the published version of the tree, including the
+    /// capacity held in reserve.
     left: AtomicU64,
 }
 
@@ -68,7 +69,8 @@ impl TreeCapacity {
         self.left.load(Ordering::Relaxed).saturating_sub(self.limits.reserve())
     }
 
-    /// Returns whether the published version has no capacity left, even in the reserve.
+    /// Returns whether the tree, as readers currently see it, has used up all its capacity,
+    /// including the reserve.
     pub fn is_exhausted(&self) -> bool {
         self.left.load(Ordering::Relaxed) == 0
     }
@@ -86,8 +88,8 @@ impl TreeCapacity {
 
     /// Recomputes the remaining capacity from the size of the published version.
     #[inline]
-    pub fn update(&self, keys: u64, chunks: usize) {
-        self.left.store(self.limits.left(keys, chunks), Ordering::Relaxed);
+    pub fn update(&self, key_count: u64, chunk_count: usize) {
+        self.left.store(self.limits.left(key_count, chunk_count), Ordering::Relaxed);
     }
 }
 

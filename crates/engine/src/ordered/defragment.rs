@@ -24,8 +24,8 @@ use super::leaf::leaf_size_in_units;
 use super::memory::{BlockAddress, MAX_CHUNK_UNITS, PoolKind};
 use super::writer::Writer;
 
-/// The amount of free space, in allocation units, that never triggers defragmentation. It is two
-/// chunks, because leaves and inner nodes each have a partly filled newest chunk.
+/// Free space up to this many allocation units never triggers defragmentation. The value is two
+/// chunks, because one chunk of leaves and one chunk of inner nodes are still being filled.
 const NEGLIGIBLE: u64 = 2 * MAX_CHUNK_UNITS as u64;
 /// Defragmentation pauses while more than this many nodes await reclamation, because every move
 /// adds to that backlog.
@@ -43,9 +43,9 @@ pub struct DefragmentationState {
     /// The published version after the previous step, used to detect whether another batch has
     /// modified the tree since.
     published: Option<Version>,
-    /// Defragmentation does not run again while the tree has more free allocation units than this,
-    /// because that means that the previous run released no chunk. Reset to `None` when a write
-    /// modifies the tree.
+    /// A threshold for the number of free allocation units in the tree. If more are free, the
+    /// previous run failed to release a chunk, so defragmentation does not run again. Reset to
+    /// `None` when a write modifies the tree.
     limit: Option<u64>,
 }
 
@@ -69,17 +69,17 @@ impl Walk {
 }
 
 impl Tree {
-    /// Performs one step of background defragmentation, moving up to roughly `budget` nodes if free
-    /// memory exceeds `tolerated` percent of the memory in use. Returns whether it should be called
-    /// again soon.
-    pub fn defragment(&self, budget: usize, tolerated: u64) -> bool {
+    /// Performs one step of background defragmentation, moving up to roughly `max_nodes` nodes if
+    /// free memory exceeds `max_free_percent` percent of the memory in use. Returns whether it
+    /// should be called again soon.
+    pub fn defragment(&self, max_nodes: usize, max_free_percent: u64) -> bool {
         // A snapshot would retain the original nodes, so moving them would only increase memory
         // usage.
         if self.snapshots.has_live_snapshots() {
             return false;
         }
         let mut batch = self.batch();
-        let has_more = batch.writer.defragment(budget, tolerated);
+        let has_more = batch.writer.defragment(max_nodes, max_free_percent);
         batch.commit();
         has_more
     }
@@ -112,8 +112,9 @@ impl Writer {
         if walk.at < top.entries {
             self.gathering.next = walk.at;
         } else {
-            // Other batches may have shifted leaves into the range already visited, so prepare
-            // another traversal in case some chunks are still not empty.
+            // Prepare another traversal in case some draining chunks are still not empty. This
+            // traversal may have missed leaves, because other batches can shift leaves into the
+            // range that it had already visited.
             self.gathering.next = 0;
             self.gathering.walked = Some(self.root.version);
         }
@@ -124,8 +125,8 @@ impl Writer {
     /// selected.
     fn start_draining(&mut self, tolerated: u64) -> bool {
         let is_exact = self.garbage.len() == 0;
-        // Retired nodes still count as used memory. While the tree is unchanged they will be freed
-        // soon, so wait for an exact count of free units.
+        // Retired nodes still count as used memory. As long as the tree is not modified, they will
+        // be freed soon, so wait until then to get an exact measure of free memory.
         if self.gathering.limit.is_some() && !is_exact {
             return false;
         }

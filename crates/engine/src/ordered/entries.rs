@@ -63,20 +63,20 @@ impl LeafEntries {
         self.words.len()
     }
 
-    /// Inserts `key` at index `at`. The key must start with the leaf's prefix.
-    pub fn insert(&mut self, at: usize, key: &[u8], Target { location, content }: Target) {
+    /// Inserts `key` at `index`. The key must start with the leaf's prefix.
+    pub fn insert(&mut self, index: usize, key: &[u8], Target { location, content }: Target) {
         if content != RecordContent::Plain || !self.heads.is_empty() {
             self.heads.resize(self.len(), InlineKeyPrefix::UNKNOWN);
-            self.heads.insert(at, InlineKeyPrefix::new(key, content));
+            self.heads.insert(index, InlineKeyPrefix::new(key, content));
         }
-        self.words.insert(at, key_tag_at(key, self.prefix.len()) | location.bits());
+        self.words.insert(index, key_tag_at(key, self.prefix.len()) | location.bits());
     }
 
-    pub fn remove(&mut self, places: std::ops::Range<usize>) {
+    pub fn remove(&mut self, range: std::ops::Range<usize>) {
         if !self.heads.is_empty() {
-            self.heads.drain(places.clone());
+            self.heads.drain(range.clone());
         }
-        self.words.drain(places);
+        self.words.drain(range);
     }
 
     /// Returns the maximum number of entries that the leaf can hold before it is split.
@@ -132,8 +132,9 @@ impl LeafEntries {
     }
 
     /// Returns whether the leaf's common prefix should be lengthened to tell its keys apart better.
-    /// This triggers early, while few keys have to be read from the log: for uniformly distributed
-    /// keys, when one tag in 64 would collide.
+    /// The threshold is low, so that the prefix is lengthened while only a few keys have to be read
+    /// from the log. For uniformly distributed keys, it is reached when one tag in 64 would
+    /// collide.
     fn is_coarse(&self) -> bool {
         let first = self.words[0];
         let last = self.words[self.len() - 1];
@@ -141,11 +142,11 @@ impl LeafEntries {
         (self.heads.is_empty() && span < 64 * self.len() as u64) || self.ties() * 8 >= self.len()
     }
 
-    /// Extends the prefix to the longest common prefix of the keys, if that distinguishes more of
-    /// them. Read errors are ignored, because keeping the old prefix only makes lookups read more
-    /// records.
-    pub fn extend_prefix<R: KeySource>(&mut self, records: &R) {
-        let _ = self.try_extend_prefix(records);
+    /// Extends the leaf's prefix to the longest common prefix of its keys, if that lets the leaf
+    /// tell more keys apart. Read errors are ignored, because keeping the old prefix only makes
+    /// lookups read more records.
+    pub fn extend_prefix<R: KeySource>(&mut self, key_source: &R) {
+        let _ = self.try_extend_prefix(key_source);
     }
 
     fn try_extend_prefix<R: KeySource>(&mut self, records: &R) -> Result<(), R::Error> {
@@ -177,22 +178,22 @@ impl LeafEntries {
         (different != 0).then(|| self.prefix.len() + different.leading_zeros() as usize / 8 + 1)
     }
 
-    /// Returns the shortest byte string that is greater than the key at `at - 1`, and less than or
-    /// equal to the key at `at`.
+    /// Returns the shortest byte string that is greater than the key at `index - 1`, and less than
+    /// or equal to the key at `index`.
     ///
     /// # Errors
     /// Fails if the full keys are needed and a record cannot be read.
-    pub fn separator<R: KeySource>(&self, at: usize, records: &R) -> Result<Vec<u8>, R::Error> {
-        if let Some(length) = self.difference(at) {
-            // The last byte taken is greater than the corresponding byte of the previous key, so it
-            // cannot be zero padding.
-            return Ok(self.known_key_bytes(at).take(length).collect());
+    pub fn separator<R: KeySource>(&self, index: usize, records: &R) -> Result<Vec<u8>, R::Error> {
+        if let Some(length) = self.difference(index) {
+            // The last of these `length` bytes is greater than the corresponding byte of the
+            // previous key, so it cannot be zero padding.
+            return Ok(self.known_key_bytes(index).take(length).collect());
         }
-        if let Some(separator) = self.separator_of_heads(at) {
+        if let Some(separator) = self.separator_of_heads(index) {
             return Ok(separator);
         }
-        let before = records.with_key(entry_location(self.words[at - 1]), <[u8]>::to_vec)?;
-        records.with_key(entry_location(self.words[at]), |key| {
+        let before = records.with_key(entry_location(self.words[index - 1]), <[u8]>::to_vec)?;
+        records.with_key(entry_location(self.words[index]), |key| {
             key[..=common_prefix_len(&before, key)].to_vec()
         })
     }
@@ -224,20 +225,23 @@ impl LeafEntries {
     ///
     /// # Errors
     /// Fails if every split point depends on an unreadable record.
-    pub fn find_readable_split_point<R: KeySource>(&self, records: &R) -> Result<usize, R::Error> {
+    pub fn find_readable_split_point<R: KeySource>(
+        &self,
+        key_source: &R,
+    ) -> Result<usize, R::Error> {
         let middle = self.middle();
-        let Err(error) = self.separator(middle, records) else { return Ok(middle) };
+        let Err(error) = self.separator(middle, key_source) else { return Ok(middle) };
         let others = 1..self.len();
-        let readable = others.filter(|at| self.separator(*at, records).is_ok());
+        let readable = others.filter(|at| self.separator(*at, key_source).is_ok());
         readable.min_by_key(|at| at.abs_diff(middle)).ok_or(error)
     }
 
-    /// Returns the range of entries around `at` that cannot be distinguished from it without
-    /// reading the log.
-    pub fn ambiguous_entry_range(&self, at: usize) -> std::ops::Range<usize> {
-        let is_tie = |other: &usize| self.is_tie(at, *other);
-        let before = (0..at).rev().take_while(is_tie).count();
-        at - before..at + 1 + (at + 1..self.len()).take_while(is_tie).count()
+    /// Returns the range of neighboring entries whose keys cannot be distinguished from the key of
+    /// entry `index` without reading the log. The range includes `index`.
+    pub fn ambiguous_entry_range(&self, index: usize) -> std::ops::Range<usize> {
+        let is_tie = |other: &usize| self.is_tie(index, *other);
+        let before = (0..index).rev().take_while(is_tie).count();
+        index - before..index + 1 + (index + 1..self.len()).take_while(is_tie).count()
     }
 
     /// Removes and returns the entries from index `at` to the end.

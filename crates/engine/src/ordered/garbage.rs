@@ -31,10 +31,11 @@ use crate::reclaim::{collect, defer, pin};
 /// while it is still in the CPU cache.
 const MANY_WAITING: usize = 64;
 
-/// How many more blocks each batch may free than it retires, which ensures that the backlog
-/// shrinks.
+/// Each batch may free as many blocks as it retires, plus this many. The surplus ensures that the
+/// backlog of retired blocks shrinks.
 const FREED_AT_LEAST: usize = 4;
-/// The number of batches after which recently freed blocks are returned to their pages.
+/// Interval, in write batches, at which recently freed blocks are returned to the pages that they
+/// were allocated from.
 const RELEASE_INTERVAL: u64 = 4096;
 
 /// The extent of a retired allocation: a single block or a whole subtree.
@@ -65,7 +66,8 @@ struct LiveSnapshot {
 #[derive(Default)]
 pub struct Snapshots {
     all: Mutex<SnapshotList>,
-    /// `false` if there are no snapshots or released nodes, which lets a batch skip the mutex.
+    /// Whether `all` may contain any snapshots or released nodes. If this is `false`, a write batch
+    /// does not need to lock `all`.
     is_used: AtomicBool,
 }
 
@@ -73,7 +75,8 @@ pub struct Snapshots {
 struct SnapshotList {
     held: Vec<LiveSnapshot>,
     last: u64,
-    /// Nodes that dropped snapshots were retaining, which the writer has yet to reclaim.
+    /// Tree nodes that were released when their snapshots were dropped, and that the writer has not
+    /// reclaimed yet.
     released: Vec<RetiredBlock>,
 }
 
@@ -95,9 +98,9 @@ impl Snapshots {
         number
     }
 
-    pub fn release(&self, number: u64) {
+    pub fn release(&self, snapshot_number: u64) {
         let mut all = self.lock();
-        if let Some(at) = all.held.iter().position(|held| held.number == number) {
+        if let Some(at) = all.held.iter().position(|held| held.number == snapshot_number) {
             let mut kept = all.held.swap_remove(at).kept;
             all.released.append(&mut kept);
         }
@@ -179,8 +182,8 @@ impl GarbageQueue {
         });
     }
 
-    /// Cancels the retirements made for `version`, whose batch is being rolled back. Returns the
-    /// affected subtrees and their heights.
+    /// Removes the nodes retired by `version` from the queue, because that version's batch is being
+    /// rolled back. Returns the affected subtrees and their heights.
     pub fn cancel_retirements(&mut self, version: Version) -> Vec<(Child, u8)> {
         self.recent = 0;
         let kept = self.queue.partition_point(|retired| retired.version < version);
@@ -218,8 +221,8 @@ impl GarbageQueue {
         units
     }
 
-    /// Reclaims garbage after `version` has been published, freeing up to a few more blocks than
-    /// its batch retired.
+    /// Reclaims garbage after `version` has been published. The number of blocks freed is limited
+    /// to the number that this version's batch retired, plus a few more.
     pub fn collect_after_publish(&mut self, arena: &mut Arena, version: Version) {
         let retired = std::mem::take(&mut self.recent);
         self.since_advance += retired;

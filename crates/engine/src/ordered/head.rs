@@ -27,7 +27,8 @@ pub const KEY_BYTES: usize = 22;
 /// The kind of data that a record contains, as indicated by its value tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordContent {
-    /// An ordinary value, which counts as one element and does not need an `InlineKeyPrefix` in its leaf.
+    /// An ordinary value, which counts as one element and does not need an `InlineKeyPrefix` in its
+    /// leaf.
     Plain,
     Element,
     /// A block with the given number of elements. A malformed block with a count of zero is treated
@@ -124,11 +125,11 @@ impl InlineKeyPrefix {
         self.length().is_some_and(|length| length <= KEY_BYTES)
     }
 
-    /// Calls `take` with the leading key bytes that are stored in this head.
+    /// Calls `on_prefix` with the leading key bytes that are stored inline.
     #[inline]
-    pub fn with_key_prefix<R>(self, take: impl FnOnce(&[u8]) -> R) -> R {
+    pub fn with_key_prefix<R>(self, on_prefix: impl FnOnce(&[u8]) -> R) -> R {
         let length = self.length().unwrap_or(0).min(KEY_BYTES);
-        take(&self.0.map(u64::to_be_bytes).as_flattened()[..length])
+        on_prefix(&self.0.map(u64::to_be_bytes).as_flattened()[..length])
     }
 
     /// Compares the stored leading bytes of two keys. Returns `None` if either head is `UNKNOWN`.

@@ -38,11 +38,11 @@ pub struct Child {
 }
 
 impl Child {
-    pub fn leaf(block: BlockAddress, entries: usize, elements: u64) -> Child {
+    pub fn leaf(block: BlockAddress, entry_count: usize, element_count: u64) -> Child {
         Child {
             block,
-            entries: entries as u32,
-            elements,
+            entries: entry_count as u32,
+            elements: element_count,
             size: 0,
             separators: BlockAddress::from_bits(0),
         }
@@ -103,8 +103,8 @@ impl<'a> InnerNode<'a> {
     }
 
     #[inline]
-    pub fn child(&self, at: usize) -> Child {
-        Child::load(&self.children[at * self.width..][..self.width])
+    pub fn child(&self, index: usize) -> Child {
+        Child::load(&self.children[index * self.width..][..self.width])
     }
 
     pub fn children(&self) -> impl Iterator<Item = Child> + use<'a> {
@@ -150,8 +150,8 @@ impl<'a> InnerNode<'a> {
 
     /// Overwrites a child reference in place. The node must not be visible to readers.
     #[inline]
-    pub fn set_child(&self, at: usize, child: Child) {
-        child.store(&self.children[at * self.width..][..self.width]);
+    pub fn set_child(&self, index: usize, child: Child) {
+        child.store(&self.children[index * self.width..][..self.width]);
     }
 
     #[inline]
@@ -191,8 +191,8 @@ pub fn store_with_split_child(
 
 /// Returns the size of an inner node in allocation units, excluding its separators.
 #[inline]
-pub fn inner_node_size_in_units(size: usize, height: u8) -> u32 {
-    words_to_allocation_units(CHILDREN + size * words_of_child(height))
+pub fn inner_node_size_in_units(child_count: usize, height: u8) -> u32 {
+    words_to_allocation_units(CHILDREN + child_count * words_of_child(height))
 }
 
 /// Writes the header and children of a new inner node to `block`.

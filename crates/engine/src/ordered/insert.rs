@@ -150,8 +150,9 @@ impl Writer {
     }
 }
 
-/// Returns whether entries that share a tag should be moved to their own leaf. This may not help,
-/// so it is retried only when their number doubles.
+/// Returns whether `ties` entries that share a tag should be moved to their own leaf. The move may
+/// not resolve the collisions, so it is attempted again only when the number of such entries has
+/// doubled.
 fn is_crowded(ties: usize) -> bool {
     ties >= TAG_COLLISION_SPLIT_THRESHOLD && ties.is_power_of_two()
 }

@@ -8,7 +8,8 @@
 //!
 //! All keys in a leaf start with the leaf's prefix. An entry's *tag* holds the next three bytes of
 //! its key, padded with zeros. A lookup reads the log only for entries whose tag matches the search
-//! key. Some leaves also store one [head](super::inline_key_prefix) per entry, after the entries.
+//! key. Some leaves also store a [head](super::head) for each entry, which holds the
+//! leading bytes of its key. The heads follow the entries.
 //!
 //! # Invariants
 //! * A published leaf is immutable, except that compaction may rewrite an entry's word (its tag and
@@ -131,15 +132,15 @@ impl<'a> Leaf<'a> {
     }
 
     #[inline]
-    pub fn entry(&self, at: usize) -> u64 {
-        self.entries[at].load(Relaxed)
+    pub fn entry(&self, index: usize) -> u64 {
+        self.entries[index].load(Relaxed)
     }
 
-    /// Returns the record location of entry `at`. The acquire load ensures that the record's
+    /// Returns the record location of entry `index`. The acquire load ensures that the record's
     /// contents are visible to this thread.
     #[inline]
-    pub fn location(&self, at: usize) -> Location {
-        entry_location(self.entries[at].load(Acquire))
+    pub fn location(&self, index: usize) -> Location {
+        entry_location(self.entries[index].load(Acquire))
     }
 
     pub fn entries(&self) -> impl Iterator<Item = u64> + use<'a> {
@@ -152,8 +153,8 @@ impl<'a> Leaf<'a> {
     }
 
     #[inline]
-    pub fn inline_key_prefix(&self, at: usize) -> InlineKeyPrefix {
-        self.heads.get(at).map_or(InlineKeyPrefix::UNKNOWN, InlineKeyPrefix::load)
+    pub fn inline_key_prefix(&self, index: usize) -> InlineKeyPrefix {
+        self.heads.get(index).map_or(InlineKeyPrefix::UNKNOWN, InlineKeyPrefix::load)
     }
 
     pub fn inline_key_prefixes(&self) -> impl Iterator<Item = InlineKeyPrefix> + use<'a> {
@@ -306,8 +307,8 @@ impl<'a> Leaf<'a> {
         (first, ties.count())
     }
 
-    /// Returns whether the tags prove that `key` falls strictly between the leaf's first and last
-    /// keys.
+    /// Returns whether the key tags in the leaf's entries are enough to prove that `key` falls
+    /// strictly between the leaf's first and last keys.
     #[inline]
     pub fn is_key_strictly_inside(&self, key: &[u8]) -> bool {
         let wanted = key_tag_at(key, self.prefix_length);
@@ -332,8 +333,8 @@ impl<'a> Leaf<'a> {
 
     /// Updates an entry's location in place. The change is visible in every version of the tree
     /// that shares this leaf.
-    pub fn set_location(&self, at: usize, location: Location) {
-        self.entries[at].store(entry_tag(self.entry(at)) | location.bits(), Release);
+    pub fn set_location(&self, index: usize, location: Location) {
+        self.entries[index].store(entry_tag(self.entry(index)) | location.bits(), Release);
     }
 }
 

@@ -57,10 +57,11 @@ impl BlockAddress {
     }
 }
 
-/// A contiguous region of arena memory. Unused slots in the directory hold an empty chunk.
+/// A contiguous region of arena memory. Unused slots in the tree's table of chunks hold an empty
+/// chunk.
 type Chunk = Arc<[AtomicU64]>;
 
-/// The table of a tree's chunks, published for lock-free readers.
+/// The table of memory chunks that make up a tree's arena. Readers can access it without locking.
 pub type Directory = RcuCell<Vec<Chunk>>;
 
 /// A view of the arena that resolves block addresses to their contents.
@@ -308,20 +309,20 @@ impl Arena {
         self.owners[(block.0 / MAX_CHUNK_UNITS) as usize].is_drained
     }
 
-    /// Marks the most sparsely used chunks for draining, as many as the remaining chunks can
-    /// absorb.
+    /// Marks the most sparsely used chunks for draining. Chunks are selected for as long as their
+    /// blocks fit into the remaining chunks.
     ///
     /// No new blocks are allocated from a draining chunk, and it is released once all of its blocks
-    /// are free. The chunk that contains `kept` is never selected. Must not be called while a
-    /// previous drain is in progress.
-    pub fn drain_sparse_chunks(&mut self, kept: Option<BlockAddress>) {
+    /// are free. The chunk that contains `pinned_block` is never selected. Must not be called while
+    /// a previous drain is in progress.
+    pub fn drain_sparse_chunks(&mut self, pinned_block: Option<BlockAddress>) {
         debug_assert!(!self.is_draining());
         // Empty the caches of freed blocks first, because they may point into the chunks about to
         // be drained.
         self.flush_free_caches();
-        let kept = kept.map(|block| (block.0 / MAX_CHUNK_UNITS) as usize);
+        let pinned_chunk = pinned_block.map(|block| (block.0 / MAX_CHUNK_UNITS) as usize);
         for pool in [PoolKind::Inner, PoolKind::Leaves] {
-            self.drain_pool(pool, kept);
+            self.drain_pool(pool, pinned_chunk);
         }
     }
 
@@ -413,8 +414,9 @@ impl Arena {
         self.has_removed = true;
     }
 
-    /// Publishes a directory without the removed chunks, whose memory is freed once the current
-    /// readers finish. Removals are batched because publishing copies the directory.
+    /// Publishes a new chunk directory that omits the removed chunks. Their memory is freed once
+    /// the current readers finish. Removals are published in batches, because each publication
+    /// copies the whole directory.
     #[inline]
     pub fn publish_chunk_removals(&mut self) {
         if self.has_removed {

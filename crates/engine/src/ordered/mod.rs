@@ -187,8 +187,8 @@ impl Tree {
     }
 
     /// Releases a retained version so that its nodes can be freed. No reader may still be using it.
-    pub fn release(&self, kept: &RetainedVersion) {
-        self.snapshots.release(kept.number);
+    pub fn release(&self, version: &RetainedVersion) {
+        self.snapshots.release(version.number);
     }
 
     /// Returns a view of a previously retained version.
@@ -221,8 +221,8 @@ impl Tree {
     }
 
     /// Returns whether the tree has exhausted its capacity, including the reserve that ordinary
-    /// writes may not use. A full tree can recover without any removals once obsolete nodes are
-    /// freed.
+    /// writes may not use. A full tree can regain capacity when obsolete nodes are freed, even if
+    /// no keys are removed.
     pub fn is_full(&self) -> bool {
         self.room.is_exhausted()
     }
@@ -266,15 +266,15 @@ impl Batch<'_> {
     /// Supplies a search path to try first for the next change. An incorrect hint costs time but
     /// does not affect correctness.
     #[inline]
-    pub fn set_path_hint(&mut self, way: PathHint) {
-        self.writer.suggested = way;
+    pub fn set_path_hint(&mut self, hint: PathHint) {
+        self.writer.suggested = hint;
     }
 
     /// Prefetches the leaf at the end of the given search path into the CPU cache, in preparation
     /// for a later change.
     #[inline]
-    pub fn prefetch(&self, way: PathHint) {
-        self.writer.view().prefetch(way);
+    pub fn prefetch(&self, hint: PathHint) {
+        self.writer.view().prefetch(hint);
     }
 
     /// Inserts or updates the entry for `key`, and returns its previous location.
@@ -354,8 +354,9 @@ impl Batch<'_> {
             let entry = leaf.and_then(|leaf| leaf.find(key, old).map(|at| (leaf, at)));
             entry.map(|(leaf, at)| leaf.set_location(at, new)).is_some()
         };
-        // Update the current version before the snapshots. If they share a leaf and a snapshot were
-        // updated first, the lookup in the current version would no longer find `old`.
+        // Update the current version of the tree before the snapshots. It may share a leaf with a
+        // snapshot, and if that snapshot were updated first, the lookup in the current version
+        // would no longer find `old`.
         let is_found = relocate(writer.published.0) | changed.is_some_and(relocate);
         self.tree.snapshots.roots().into_iter().for_each(|root| _ = relocate(root));
         is_found

@@ -1,7 +1,8 @@
 //! A first-fit bitmap allocator for variable-sized nodes.
 //!
-//! Each page has a bitmap of its free units. A binary tree over the pages records the longest free
-//! run in each subtree, so a page with enough space can be found without scanning.
+//! Each page is divided into fixed-size allocation units, and has a bitmap of those that are free.
+//! A binary tree over the pages records the longest free run in each subtree, so a page with enough
+//! space can be found without scanning.
 //!
 //! ```text
 //!  page      128 units, one bit each: 1 is free
@@ -46,10 +47,10 @@ impl PageAllocator {
         Some(page as u32 * PAGE_UNITS + first)
     }
 
-    /// Marks a range of units as free. The range may be newly added memory and may span several
-    /// pages.
-    pub fn mark_free(&mut self, first: u32, units: u32) {
-        let end = first + units;
+    /// Marks `unit_count` allocation units as free, starting at `first`. The range may be newly
+    /// added memory and may span several pages.
+    pub fn mark_free(&mut self, first: u32, unit_count: u32) {
+        let end = first + unit_count;
         let mut first = first;
         self.reserve(end.div_ceil(PAGE_UNITS) as usize);
         while first < end {
@@ -62,7 +63,8 @@ impl PageAllocator {
         }
     }
 
-    /// Excludes a range of units from allocation because its memory is going to be released.
+    /// Prevents a range of allocation units from being allocated. This is used for memory that is
+    /// about to be released.
     pub fn mark_unavailable(&mut self, first: u32, units: u32) {
         for page in first / PAGE_UNITS..(first + units).div_ceil(PAGE_UNITS) {
             self.set(page as usize, 0);

@@ -1,8 +1,9 @@
 //! Remembers the path that a lookup took from the root to a leaf.
 //!
-//! A write looks up its keys before it is logged, and modifies their leaves afterwards. Reusing the
-//! path of the first lookup saves the second from comparing separators. The tree may have changed
-//! in between, so the path is only a hint, and the writer verifies the leaf that it reaches.
+//! A write descends the tree twice: to look up its keys before it is logged, and to modify their
+//! leaves afterwards. The second descent reuses the path of the first, so it does not have to
+//! compare separator keys. The tree may have changed in between, so the path is only a hint, and
+//! the writer verifies the leaf that it reaches.
 
 /// A root-to-leaf path, stored as one child index per level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -87,8 +87,9 @@ impl Writer {
         neighbors.any(|other| size + node_size(parent.child(other), height) <= most)
     }
 
-    /// Removes an entry from a leaf that will become empty or mergeable. Rebuilds the parent, and
-    /// continues upwards while ancestors also become empty or mergeable.
+    /// Removes an entry whose removal leaves the leaf empty, or small enough to merge with a
+    /// neighbor. The parent is then rebuilt, and the process continues up the tree for as long as
+    /// nodes become empty or can be merged.
     fn shrink(&mut self, leaf: Child, at: usize) {
         let mut entries = self.take_leaf(leaf);
         entries.remove(at..at + 1);

@@ -30,8 +30,8 @@ use super::sync::{AtomicU64, Ordering::Relaxed};
 
 /// Number of key bytes stored inline in a separator's head word.
 const HEAD: usize = 7;
-/// The length value that marks a separator as too long for its head word, so that it continues in a
-/// tail.
+/// A special length value for a separator that does not fit into its head word. The remaining
+/// bytes, called the tail, are stored separately.
 const LONG: u8 = 8;
 
 /// The word offset and byte length of a separator's tail, packed into one word. Zero if the
@@ -115,8 +115,8 @@ impl<'a> Separators<'a> {
         words_to_allocation_units(2 + self.prefix.len() + count + places + tails)
     }
 
-    /// Copies the separators to a new block, inserting `key` at index `at`. The new tail is
-    /// appended after the existing ones.
+    /// Copies the separators to a new block, inserting `key` at index `at`. The tail (the trailing
+    /// bytes) of `key` is stored after the tails of the existing separators.
     pub fn store_with_inserted_key(
         &self,
         at: usize,
@@ -163,8 +163,9 @@ impl<'a> Separators<'a> {
         self.past_equal_heads(first, wanted, key)
     }
 
-    /// The slow path of [`child_index_for`](Separators::child_index_for), which compares tails.
-    /// `first` is the first separator whose head equals that of `key`.
+    /// The slow path of [`child_index_for`](Separators::child_index_for), used when the leading
+    /// bytes (the head) of `key` match those of one or more separators. It compares the remaining
+    /// bytes (the tails). `first` is the index of the first matching separator.
     fn past_equal_heads(&self, first: usize, wanted: u64, key: &[u8]) -> usize {
         let rest = self.tail_of(key);
         let mut from = first;
@@ -172,8 +173,8 @@ impl<'a> Separators<'a> {
         while from < to {
             let middle = from + (to - from) / 2;
             let (tail, length) = self.tail(middle);
-            // `Equal` means that the key starts with the separator, so it is greater than or equal
-            // to it.
+            // `Equal` means that the key starts with the separator, which implies that the key is
+            // greater than or equal to the separator.
             match compare_prefix(rest, tail, length) {
                 Ordering::Less => to = middle,
                 Ordering::Equal | Ordering::Greater => from = middle + 1,
@@ -182,16 +183,17 @@ impl<'a> Separators<'a> {
         from
     }
 
-    /// Returns a copy of the full separator key at index `at`.
-    pub fn get(&self, at: usize) -> Vec<u8> {
-        let head = self.heads[at].load(Relaxed).to_be_bytes();
+    /// Returns a copy of the full separator key at `index`.
+    pub fn get(&self, index: usize) -> Vec<u8> {
+        let head = self.heads[index].load(Relaxed).to_be_bytes();
         let length = HEAD.min(head[HEAD].into());
         let start = load(self.prefix, 0, self.prefix_length).chain(head.into_iter().take(length));
-        let (tail, length) = self.tail(at);
+        let (tail, length) = self.tail(index);
         start.chain(load(tail, 0, length)).collect()
     }
 
-    /// Returns the words that hold the tail of separator `at`, and the tail's length in bytes.
+    /// Returns the 64-bit words that hold the tail (the trailing bytes) of the separator at index
+    /// `at`, and the tail's length in bytes.
     #[inline]
     fn tail(&self, at: usize) -> (&'a [AtomicU64], usize) {
         let place = TailSpan(self.places.get(at).map_or(0, |place| place.load(Relaxed)));

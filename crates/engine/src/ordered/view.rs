@@ -53,14 +53,15 @@ pub struct LeafLookup<'a> {
 }
 
 impl LeafLookup<'_> {
-    /// Returns the location of the record most likely to hold the key, either directly or in a
-    /// block of elements.
+    /// Returns the location of the record that is most likely to contain the key. This is either
+    /// the key's own record or a block that packs several elements.
     #[cfg(feature = "server")]
     pub fn floor_location(&self) -> Option<Location> {
         self.candidates.end.checked_sub(1).map(|at| self.leaf.location(at))
     }
 
-    /// Returns the locations of the records that may match the key, like [`TreeView::candidate_locations`].
+    /// Returns the locations of the records that may match the key, like
+    /// [`TreeView::candidate_locations`].
     #[inline]
     pub fn candidate_locations(&self) -> impl Iterator<Item = Location> {
         self.candidates.clone().map(|at| self.leaf.location(at))
@@ -129,13 +130,14 @@ impl<'a> TreeView<'a> {
     /// Prefetches the leaf at the end of the given search path into the CPU cache. Does nothing if
     /// the path is invalid.
     #[inline]
-    pub(super) fn prefetch(&self, way: PathHint) {
+    pub(super) fn prefetch(&self, path_hint: PathHint) {
         let Some(mut node) = self.root.top else { return };
         for height in (1..=self.root.height).rev() {
-            if way.child_index_at(height) >= node.size as usize {
+            if path_hint.child_index_at(height) >= node.size as usize {
                 return;
             }
-            node = InnerNode::load(self.memory, node, height).child(way.child_index_at(height));
+            node =
+                InnerNode::load(self.memory, node, height).child(path_hint.child_index_at(height));
         }
         Leaf::prefetch(self.memory, node);
     }

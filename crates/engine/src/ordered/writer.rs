@@ -47,7 +47,8 @@ pub struct Writer {
     pub root: Root,
     /// The path from the root to the leaf being modified.
     pub path: Vec<PathStep>,
-    /// A path hint that the next change tries before searching.
+    /// A guess at the path to the leaf that will be modified next. The writer tries it before
+    /// searching the tree.
     pub suggested: PathHint,
 }
 
@@ -330,27 +331,27 @@ impl Writer {
         self.root.top = Some(child);
     }
 
-    /// Replaces the child at the end of the search path with the children of `new`, splitting
-    /// ancestors as needed.
-    pub fn propagate_split(&mut self, mut new: Branch) {
-        while new.len() > 1 {
+    /// Replaces the child at the end of the search path with the children of `replacement`,
+    /// splitting ancestors as needed.
+    pub fn propagate_split(&mut self, mut replacement: Branch) {
+        while replacement.len() > 1 {
             let height = self.root.height - self.path.len() as u8 + 1;
             let Some(PathStep { node, at }) = self.path.pop() else {
                 self.root.height = height;
-                new = self.store_split(&new, new.len() / 2, height);
+                replacement = self.store_split(&replacement, replacement.len() / 2, height);
                 continue;
             };
-            if let Some(node) = self.split_child(node, at, &new, height) {
+            if let Some(node) = self.split_child(node, at, &replacement, height) {
                 return self.replace_path_child(node);
             }
             let mut all = self.take_branch(node, height);
             // When appending at the right edge, keep the left node full so that sequential inserts
             // produce full nodes.
             let middle = if at + 1 == all.len() { FANOUT } else { all.len() / 2 };
-            all.replace(at, &new);
-            new = self.store_split(&all, middle, height);
+            all.replace(at, &replacement);
+            replacement = self.store_split(&all, middle, height);
         }
-        self.replace_path_child(new.children[0]);
+        self.replace_path_child(replacement.children[0]);
     }
 
     /// Replaces child `at` with two children on a fast path. Returns `None` if the node would have

@@ -1,8 +1,9 @@
 //! Uses a record's checksum to locate and correct a single flipped bit.
 //!
 //! Flipping each bit changes a CRC-32C in a distinct way, and a two-bit error never looks like a
-//! one-bit error. Other corruption can, with a probability of n in 2³² for a record of n bits, so a
-//! successful correction does not prove that the original data was recovered.
+//! one-bit error. Other kinds of corruption can look like a one-bit error, with a probability of n
+//! in 2³² for a record of n bits. Therefore, a successful correction does not prove that the
+//! original data was recovered.
 
 use super::{ChecksumSalt, HEADER_LENGTH, Header};
 
@@ -28,8 +29,8 @@ pub fn correct_single_bit(
     })
 }
 
-/// Returns the index of the bit after the header that would account for the checksum mismatch, if
-/// any.
+/// Looks for a single flipped bit that would explain the checksum mismatch, and returns its index.
+/// Only the bits that follow the record's header are considered.
 fn locate(bytes: &[u8], salt: ChecksumSalt, offset: u64) -> Option<usize> {
     let header = Header::decode(bytes).ok()?;
     let record = bytes.get(..header.record_length() as usize)?;

@@ -197,7 +197,7 @@ const LOG_START: usize = 4 << 10;
 enum LogOwner {
     OfStore,
     Foreign,
-    /// The file is empty, so the owner is unknown.
+    /// The file is empty, so it is unknown whether it belongs to the store.
     Empty,
 }
 
@@ -206,7 +206,8 @@ impl LogOwner {
         let text = start.trim_ascii();
         // A preallocated segment that was never written to contains only zeros.
         let is_segment = start.starts_with(&SEGMENT_MAGIC) || start.iter().all(|byte| *byte == 0);
-        // Every line of a KVS1 log contains a key, unless a crash truncated the log's only line.
+        // Every complete line of a KVS1 log contains `KVS1_KEY`. It can only be missing if the log
+        // has a single line, which a crash has truncated.
         let is_kvs1 = names.may_have_kvs1_logs()
             && (text.windows(KVS1_KEY.len()).any(|bytes| bytes == KVS1_KEY)
                 || (text.starts_with(b"{") && !start.contains(&b'\n')));
@@ -289,7 +290,7 @@ mod tests {
         let store = opened.unwrap();
         store.set("a", "1").unwrap();
         store.close().unwrap();
-        // A text log may have the name of a KVS1 log, and may still be empty.
+        // An unrelated text log may be named like a KVS1 log, and it may also be empty.
         disk.delete(Path::new("/app/logs/app.log"));
         for text in [&b""[..], TEXT] {
             disk.put_file(Path::new("/app/logs/1.log"), text);

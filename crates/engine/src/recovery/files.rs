@@ -12,9 +12,10 @@ use crate::manifest::{Manifest, SegmentState, StoreOrigin};
 use crate::names::{SEGMENT_MAGIC, StorePaths};
 use crate::record;
 
-/// Fails if the manifest is older than the segments. A segment receives records only after a
-/// manifest that lists it is durable, so a newer segment with records proves that the manifest is
-/// stale.
+/// Fails if the manifest is older than the segments.
+///
+/// Records are written to a segment only after it has been listed in a durable manifest. If a
+/// segment is newer than this manifest and contains records, the manifest must therefore be stale.
 pub(super) fn check_manifest_is_current(
     disk: &dyn Disk,
     names: &StorePaths,
@@ -113,9 +114,9 @@ pub(crate) fn belongs_to_store(
     Ok(written == SEGMENT_MAGIC.len() || is_torn)
 }
 
-/// Reads up to `most` bytes from the start of a file.
-pub(crate) fn read_file_prefix(disk: &dyn Disk, path: &Path, most: usize) -> Result<Vec<u8>> {
+/// Reads up to `max_bytes` bytes from the start of a file.
+pub(crate) fn read_file_prefix(disk: &dyn Disk, path: &Path, max_bytes: usize) -> Result<Vec<u8>> {
     let file = disk.open(path, Access::ReadOnly).map_err(|e| Error::io("open", path, e))?;
-    let length = usize::try_from(file.length()).map_or(most, |length| length.min(most));
+    let length = usize::try_from(file.length()).map_or(max_bytes, |length| length.min(max_bytes));
     file.read_copy(0, length).map_err(|e| Error::io("read", path, e))
 }

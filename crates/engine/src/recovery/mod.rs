@@ -169,7 +169,8 @@ pub fn recover_with_progress(
             && let Some(stranger) =
                 remove_leftover_files(disk, names, &files, &manifest, &kvs1_logs)?
         {
-            // Never give a new segment the number of a foreign file in the directory.
+            // The directory contains a file that is named like a segment but does not belong to
+            // this store. Make sure that no new segment gets the same number.
             manifest.next_segment = manifest.next_segment.max(SegmentId(stranger).next());
         }
         if manifest.origin == StoreOrigin::Kvs1Converted {
@@ -285,8 +286,8 @@ struct Recovery<'a> {
     /// stored here, because that could take several times as much memory as the index.
     tombstones: BTreeMap<SegmentId, Vec<u32>>,
     overflow: IndexOverflow,
-    /// Bytes of memory used by index entries that replay has replaced without reading their
-    /// records, and that have not been verified yet.
+    /// Memory used by displaced index entries that have not been verified yet, in bytes. An entry
+    /// is displaced when replay replaces it without reading its record.
     displaced_bytes: u64,
 }
 
@@ -353,8 +354,8 @@ impl Recovery<'_> {
         let restored = checkpoint.restore(indexes, place, &path).and_then(|abandoned| {
             for record in &checkpoint.segments {
                 let Some(segment) = self.segments.by_id(record.id) else { continue };
-                // The restored index already points to these records, so they must be readable
-                // regardless of which segment is replayed first.
+                // The index restored from the checkpoint already points to this segment's synced
+                // records. Make them readable now, because another segment may be replayed first.
                 let synced = record.synced.min(known[&record.id].1);
                 segment.set_end_offset(synced.max(HEADER_LENGTH).min(segment.file().length()));
             }
@@ -386,7 +387,8 @@ impl Recovery<'_> {
     }
 
     /// Reapplies the range removals made after the checkpoint. Returns the locations of the removed
-    /// records that the checkpoint covers; replay accounts for the others.
+    /// records, but only of those that the checkpoint covers. The other records are accounted for
+    /// when the log is replayed.
     fn remove_ranges(&self, checkpoint: &Checkpoint) -> Result<Vec<Location>> {
         let guard = pin();
         let records = LogKeyReader { segments: &self.segments, guard: &guard };
@@ -422,8 +424,9 @@ impl Recovery<'_> {
     fn finish(mut self, conversion: Option<Vec<kvs1::Kvs1Log>>) -> Result<RecoveredStore> {
         let rest = self.replicated.take_committed_entries();
         self.replay_entries(&rest)?;
-        // Verifying the replaced index entries may require reading the whole log. If the log does
-        // not fit in memory, leave that to the maintenance thread after the store has opened.
+        // Verifying the index entries that were replaced during recovery may require reading the
+        // whole log. If the log does not fit in memory, the maintenance thread verifies them after
+        // the store has opened.
         let verifies_later = self.segments.memory.is_exceeded()
             && self.options.maintenance == crate::Maintenance::Background
             && repairs_files(self.options, self.on_corruption);

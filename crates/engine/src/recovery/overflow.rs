@@ -105,7 +105,8 @@ mod tests {
     use crate::store::{Keyspace, KvStore};
 
     const KEYS: u32 = 300;
-    /// An index limit that lets writes add 310 keys, with the other 10 held in reserve.
+    /// Limits the index to 320 keys. Writes can add 310 of them, and the other 10 are held in
+    /// reserve.
     const LIMITS: Limits = Limits { keys: 320, ..Limits::MAX };
     /// A value length that exceeds the combined size of all the test's other records.
     const LONG: usize = 64 << 10;

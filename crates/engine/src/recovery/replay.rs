@@ -177,9 +177,9 @@ impl Recovery<'_> {
             }
             let verdict = classify_tail(state, side, before, || match segment.role {
                 SegmentRole::Log => {
-                    // Replay skipped the part that the checkpoint covers, so look there for the
-                    // last sequence number. Any corruption in that part is reported when its
-                    // records are read.
+                    // Replay skipped the part of the segment that the checkpoint covers, so the
+                    // last sequence number may have to be looked up there. Corruption in that part
+                    // is ignored here, and is reported when the affected records are read.
                     let covered = || last_sequence(segment, covered).ok().flatten();
                     let last = last.or_else(covered).unwrap_or(born_after);
                     scanner.expect_sequences_after(last, self.newest);
@@ -195,8 +195,8 @@ impl Recovery<'_> {
                 }
             })?;
             let unreadable = scanner.take_read_error();
-            // The scanner returns zeros for unreadable data, which must not be mistaken for the end
-            // of the log.
+            // The scanner returns zeros in place of unreadable data. Treat a read error as
+            // corruption, so that those zeros are not mistaken for the end of the log.
             let verdict =
                 if unreadable.is_some() { TailClassification::Corruption } else { verdict };
             if verdict == TailClassification::Corruption {
@@ -211,9 +211,9 @@ impl Recovery<'_> {
                     break;
                 }
                 TailClassification::Corruption => {
-                    // Skip the corruption and resume at the next valid record. This position had
-                    // been synced, so its batch was complete, and the batch's surviving records are
-                    // applied.
+                    // Skip the corruption and resume at the next valid record. The log had been
+                    // synced past this position, so the current batch was written completely. Apply
+                    // those of its records that are still intact.
                     self.replay_batch(segment, &batch, covered)?;
                     batch.clear();
                     tracker = BatchTracker::new(bad);
@@ -261,8 +261,9 @@ impl Recovery<'_> {
         offset: u64,
     ) -> Result<()> {
         if self.options.writers == ConcurrentWriters::Allowed {
-            // With a concurrent writer, the gap only means that records were appended to the
-            // earlier segment after we read it.
+            // If another process is writing to the store, a gap in the log is not a sign of damage.
+            // It only means that records were appended to the earlier segment after we read that
+            // segment.
             segment.set_end_offset(HEADER_LENGTH);
             return Ok(());
         }
@@ -272,8 +273,8 @@ impl Recovery<'_> {
         if self.on_corruption == CorruptionPolicy::Skip {
             scanner.skip_unreadable_pages();
         }
-        // Segments are synced in order, so a synced record here proves that the apparently torn
-        // segment had been synced too.
+        // Segments are synced in order. If this segment contains a synced record, the earlier
+        // segment that appears to be torn must therefore have been synced too.
         scanner.expect_sequences_from(segment.born);
         let claims = |_, synced_to| synced_to > HEADER_LENGTH;
         let found = scanner.search_past_corruption(claims)?;

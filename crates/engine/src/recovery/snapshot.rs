@@ -40,9 +40,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// # Errors
 /// Returns the errors of [`recover`], or [`Error::Locked`] if the files changed during every
 /// attempt.
-pub fn recover_snapshot(options: &Options, names: &StorePaths) -> Result<RecoveredStore> {
+pub fn recover_snapshot(options: &Options, paths: &StorePaths) -> Result<RecoveredStore> {
     let attempt =
-        || recover(options, names, CorruptionPolicy::Refuse, CheckpointTrustPolicy::Checkpoint);
+        || recover(options, paths, CorruptionPolicy::Refuse, CheckpointTrustPolicy::Checkpoint);
     for _ in 1..ATTEMPTS {
         match attempt() {
             Err(error) if may_be_transient(&error) => std::thread::sleep(RETRY_INTERVAL),
@@ -85,8 +85,9 @@ pub struct ConcurrentOpenState {
 }
 
 impl ConcurrentOpenState {
-    /// Loads the checkpoint. Call this after loading `manifest` and before opening its segments.
-    /// Returns `None` if concurrent writers are excluded.
+    /// Begins opening a store that may have concurrent writers by loading its checkpoint. Call this
+    /// after loading `manifest` and before opening the segments that it lists. Returns `None` if
+    /// the options rule out concurrent writers.
     pub fn begin(
         options: &Options,
         names: &StorePaths,
@@ -106,8 +107,8 @@ impl ConcurrentOpenState {
     ///
     /// # Errors
     /// Returns [`Error::Locked`] if a concurrent writer changed the set of segments.
-    pub fn finish(self, disk: &dyn Disk, names: &StorePaths) -> Result<Option<Checkpoint>> {
-        if Manifest::load(disk, names)?.as_ref() == Some(&self.manifest) {
+    pub fn finish(self, disk: &dyn Disk, paths: &StorePaths) -> Result<Option<Checkpoint>> {
+        if Manifest::load(disk, paths)?.as_ref() == Some(&self.manifest) {
             return Ok(self.checkpoint);
         }
         Err(Error::Locked { path: self.directory, pid: None })

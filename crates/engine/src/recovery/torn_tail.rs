@@ -48,8 +48,9 @@ pub enum TailClassification {
     Corruption,
 }
 
-/// Classifies a position without a valid record. `beyond` searches for a later record proving that
-/// the position was synced, and is called only if its result is needed.
+/// Decides whether a log position with no valid record is a clean end, a torn tail or corruption.
+/// `beyond` searches for a later record that proves the position was synced. It is called only if
+/// its result is needed.
 ///
 /// # Errors
 /// Returns any error from `beyond`.

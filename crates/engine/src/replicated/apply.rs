@@ -4,11 +4,11 @@
 //!  records of an entry ─▶ gather ─▶ prefetch index buckets ─▶ prefetch old records ─▶ look up all keys ─▶ update the index
 //! ```
 //!
-//! Applying an effect to a key that is not in the CPU cache costs three cache misses. An entry's
-//! effects are therefore collected first and looked up together, so that their misses overlap. All
-//! lookups finish before the index is modified, so a failed read never leaves an entry partly
-//! applied. A `Set` [skips](crate::keyspaces::blind) reading the old record if that record is not
-//! in memory.
+//! Each write in an entry is called an effect. Applying an effect to a key that is not in the CPU
+//! cache costs three cache misses. An entry's effects are therefore collected first and looked up
+//! together, so that their misses overlap. All lookups finish before the index is modified, so a
+//! failed read never leaves an entry partly applied. A `Set` [skips](crate::keyspaces::blind)
+//! reading the old record if that record is not in memory.
 //!
 //! Lock order: the appender, then the tables.
 
@@ -90,8 +90,8 @@ impl ReplicatedLog {
     /// # Errors
     /// Returns [`Error::NoReplica`](crate::Error::NoReplica) if the replica has been removed. Also
     /// fails if an entry, or a record that may belong to one of its keys, cannot be read, in which
-    /// case [`has_unreadable_keys`](crate::KvStore::has_unreadable_keys) becomes true. All earlier entries
-    /// remain applied, and the call can be retried.
+    /// case [`has_unreadable_keys`](crate::KvStore::has_unreadable_keys) becomes true. All earlier
+    /// entries remain applied, and the call can be retried.
     pub fn apply(&self, up_to: EntryIndex) -> Result<()> {
         let core = self.store.core();
         core.contents.check_open()?;
@@ -111,7 +111,8 @@ impl ReplicatedLog {
             if places.is_empty() {
                 return Ok(());
             }
-            // The entries in a long backlog may have been evicted from the page cache.
+            // Read ahead if the backlog is long, because its entries may have been evicted from the
+            // page cache.
             if places.len() == APPLY_BATCH_SIZE && core.contents.segments.memory.is_exceeded() {
                 read_ahead(&places);
             }

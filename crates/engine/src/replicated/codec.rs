@@ -110,7 +110,8 @@ pub struct PriorReplicaState {
     pub vote: Vec<u8>,
     /// The newest log entry that any of the earlier replicas held.
     pub last: Option<EntryId>,
-    /// The sequence number up to which the shard's records belong to earlier replicas.
+    /// Records of the shard with sequence numbers up to this one belong to its earlier replicas on
+    /// this node.
     pub until: Sequence,
 }
 
@@ -128,15 +129,15 @@ pub struct ReplicaMetadata {
     pub config: Option<(EntryId, Vec<u8>)>,
     /// The sequence ranges of truncated records that may still be physically present in the log.
     pub dead: Vec<TruncatedRange>,
-    /// The latest vote and last log entry of this node's earlier replicas of the shard, which the
-    /// current replica must still honor.
+    /// The latest vote and the last log entry of any earlier replicas of this shard on this node.
+    /// The current replica is still bound by both.
     pub pledge: Option<PriorReplicaState>,
 }
 
 impl ReplicaMetadata {
-    /// Takes the vote and log position that a future replica of the shard must inherit when this
-    /// one is removed. `last` is this replica's last entry, and `until` is the last sequence number
-    /// in the physical log.
+    /// Extracts the vote and log position of a replica that is being removed, so that a future
+    /// replica of the same shard can inherit them. `last` is this replica's last entry, and `until`
+    /// is the last sequence number in the physical log.
     pub fn take_state_for_next_replica(
         &mut self,
         last: Option<EntryId>,

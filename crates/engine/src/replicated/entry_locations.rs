@@ -22,8 +22,8 @@ use crate::store::write::deadline::ReusedValues;
 
 /// Maximum number of entries in a run.
 const RUN_LENGTH: usize = 1024;
-/// Approximate bytes of memory needed to track one referenced value, including its share of the
-/// list.
+/// Approximate memory in bytes needed to track one existing value that a log entry refers to,
+/// including the overhead of the list that holds such references.
 const VALUE_MEMORY: usize = 256;
 
 /// The location of a replicated log entry in the physical log.
@@ -40,8 +40,8 @@ pub struct EntryLocation {
     /// Length of the entry's header record in bytes.
     pub header: u64,
     pub carries: PayloadKind,
-    /// Older values that the entry's deadline records point to. They are not moved while the entry
-    /// is retained.
+    /// The existing values that the entry refers to in records that only change a deadline.
+    /// Compaction does not move these values while the entry is retained.
     pub values: Option<Arc<ReusedValues>>,
 }
 
@@ -64,14 +64,14 @@ pub struct EntryLocations {
 
 #[derive(Debug)]
 struct Run {
-    /// The first entry of the run, which remains the template for the others even after it is
-    /// removed.
+    /// The first entry of the run. It serves as the template for the other entries, so it is kept
+    /// here even after it has been removed from the run.
     head: EntryLocation,
     /// Number of entries that have been removed from the front of the run.
     removed: usize,
     items: Vec<Item>,
-    /// Number of entries that preceded `head` since the list was last empty. `bytes_before` is
-    /// their total size.
+    /// Number of entries that were added before `head`, counted from when the list was last empty.
+    /// `bytes_before` is the total size of those entries.
     entries_before: usize,
     bytes_before: u64,
 }
@@ -139,7 +139,8 @@ impl Run {
         self.bytes_before + lengths.sum::<u64>()
     }
 
-    /// Returns the run's approximate memory usage in bytes, excluding its items.
+    /// Returns the approximate memory usage of this run of entries in bytes, not counting the
+    /// contents of `items`.
     fn memory(&self) -> usize {
         let values = self.head.values.as_ref().map_or(0, |values| values.iter().count());
         size_of::<Run>() + values * VALUE_MEMORY
@@ -191,10 +192,10 @@ impl EntryLocations {
         positions.filter_map(|position| self.get(position))
     }
 
-    /// Returns the position of the first entry whose segment does not satisfy `is_early`. The
+    /// Returns the position of the first entry whose segment does not satisfy `predicate`. The
     /// predicate must be true only for a prefix of the segments.
-    pub fn partition_point_by_segment(&self, is_early: impl Fn(&Segment) -> bool) -> usize {
-        let later = self.runs.get(self.runs.partition_point(|run| is_early(&run.head.segment)));
+    pub fn partition_point_by_segment(&self, predicate: impl Fn(&Segment) -> bool) -> usize {
+        let later = self.runs.get(self.runs.partition_point(|run| predicate(&run.head.segment)));
         later.map_or(self.end(), Run::start) - self.start()
     }
 
@@ -202,35 +203,41 @@ impl EntryLocations {
         self.runs.back().map_or(0, |run| run.bytes_until(run.items.len()))
     }
 
-    /// Returns the sum of [`EntryLocation::total_read_bytes`] over the entries at `position` and later.
+    /// Returns the sum of [`EntryLocation::total_read_bytes`] over the entries at `position` and
+    /// later.
     pub fn total_bytes_from(&self, position: usize) -> u64 {
         self.find(position).map_or(0, |(run, number)| self.all_bytes() - run.bytes_until(number))
     }
 
-    pub fn push(&mut self, place: EntryLocation) {
+    pub fn push(&mut self, location: EntryLocation) {
         if let Some(run) = self.runs.back_mut() {
-            match run.next_item(&place) {
+            match run.next_item(&location) {
                 Some(item) => return run.items.push(item),
                 None => run.items.shrink_to_fit(),
             }
         }
-        let item = Item::of(&place, &place).expect("a segment is shorter than 4 GiB");
+        let item = Item::of(&location, &location).expect("a segment is shorter than 4 GiB");
         let entries_before = self.end();
         let bytes_before = self.all_bytes();
-        let run = Run { head: place, removed: 0, items: vec![item], entries_before, bytes_before };
+        let run =
+            Run { head: location, removed: 0, items: vec![item], entries_before, bytes_before };
         self.memory += run.memory();
         self.runs.push_back(run);
     }
 
     /// Removes the first `count` entries.
     ///
-    /// Entries are stored in runs that share a segment and header length. `removed` is called once
-    /// for each affected run, with one entry that represents the run and the number of entries
+    /// Entries are stored in runs that share a segment and header length. `on_removed` is called
+    /// once for each affected run, with one entry that represents the run and the number of entries
     /// removed from it.
-    pub fn remove_first(&mut self, mut count: usize, mut removed: impl FnMut(&EntryLocation, u64)) {
+    pub fn remove_first(
+        &mut self,
+        mut count: usize,
+        mut on_removed: impl FnMut(&EntryLocation, u64),
+    ) {
         while let Some(run) = self.runs.front_mut().filter(|_| count > 0) {
             let here = count.min(run.items.len() - run.removed);
-            removed(&run.head, here as u64);
+            on_removed(&run.head, here as u64);
             (run.removed, count) = (run.removed + here, count - here);
             if run.removed == run.items.len() {
                 self.memory -= run.memory();

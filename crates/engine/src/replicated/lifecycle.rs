@@ -42,8 +42,9 @@ impl ReplicatedLogsGuard<'_> {
         config: &[u8],
     ) -> Result<()> {
         let log = self.tables.replica(shard)?;
-        // Write both states atomically. If recovery found the new log with an older state of
-        // `shard`, it would apply old entries on top of the new shard's later writes.
+        // Write the states of the old and the new shard atomically. If recovery found the new
+        // shard's log together with an outdated state of `shard`, it would reapply old entries on
+        // top of the new shard's later writes.
         let committed = log.state.committed.max(log.applied);
         let old = ReplicaMetadata { committed, ..log.state.clone() };
         if self.tables.shards.contains_key(&into) {

@@ -189,21 +189,25 @@ impl KvStore {
         ReplicatedLogsGuard::with_lock(self.core(), |logs| logs.mark_leftover_keys_cleared(shard))
     }
 
-    /// Creates the replicated log for `into`, a shard split off from `shard`. Call this after
+    /// Creates the replicated log for `new_shard`, a shard split off from `shard`. Call this after
     /// `shard` has applied the entry that orders the split.
     ///
     /// The new log is empty and uses `config` as its configuration. It starts after an entry of
-    /// term 0 that counts as applied and purged. Nothing happens if `into` has, or ever had, a log.
+    /// term 0 that counts as applied and purged. Nothing happens if `new_shard` has, or ever had, a
+    /// log.
     ///
-    /// This does not sync. However, the new log is written atomically with a record that everything
-    /// `shard` has applied so far is committed.
-    pub fn split_replica(&self, shard: ShardId, into: ShardId, config: &[u8]) -> Result<()> {
+    /// This does not sync. However, the new log is written atomically with a record that marks all
+    /// applied entries of `shard` as committed.
+    pub fn split_replica(&self, shard: ShardId, new_shard: ShardId, config: &[u8]) -> Result<()> {
         codec::check_length("configuration", config.len(), crate::limits::MAX_CONFIG_LENGTH)?;
-        ReplicatedLogsGuard::with_lock(self.core(), |logs| logs.split_replica(shard, into, config))
+        ReplicatedLogsGuard::with_lock(self.core(), |logs| {
+            logs.split_replica(shard, new_shard, config)
+        })
     }
 
-    /// Returns, for each replicated log, the last retained entry that is more than `bytes` before
-    /// the end of the physical log. Such entries prevent their segments from being compacted.
+    /// Returns a purge point for each replicated log. This is its newest retained entry after which
+    /// the physical log has grown by more than `bytes` bytes. Until such old entries are purged,
+    /// their segments cannot be compacted.
     pub fn purge_points_for_retention(&self, bytes: u64) -> BTreeMap<ShardId, EntryIndex> {
         let core = self.core();
         let mut logs = core.contents.segments.all();
@@ -376,18 +380,18 @@ fn read_ahead(places: &[EntryLocation]) {
     }
 }
 
-/// Reads and decodes the log entry stored at `place`.
-pub(crate) fn read_entry(place: &EntryLocation) -> Result<LoggedEntry> {
+/// Reads and decodes the log entry stored at `location`.
+pub(crate) fn read_entry(location: &EntryLocation) -> Result<LoggedEntry> {
     let guard = pin();
     let mut header = None;
     let mut config = Vec::new();
-    place.segment.record(&guard, place.offset, |_, record| {
+    location.segment.record(&guard, location.offset, |_, record| {
         header = (record.kind == RecordKind::Entry).then(|| EntryHeader::decode(record.key));
         config = record.value.to_vec();
     })?;
-    let corrupt = |detail| Error::corrupt(&place.segment.path, place.offset, detail);
+    let corrupt = |detail| Error::corrupt(&location.segment.path, location.offset, detail);
     let header = header.unwrap_or(Err("this is not the header of an entry")).map_err(corrupt)?;
-    if header.id != place.id {
+    if header.id != location.id {
         return Err(corrupt("this is the header of another entry"));
     }
     let payload = match header.carries {
@@ -395,12 +399,12 @@ pub(crate) fn read_entry(place: &EntryLocation) -> Result<LoggedEntry> {
         PayloadKind::Config => LoggedPayload::Config(config),
         PayloadKind::Effects => {
             let mut batch = WriteBatch::new();
-            for_each_write_record(place, |record, _, _| {
+            for_each_write_record(location, |record, _, _| {
                 batch.in_keyspace(record.keyspace);
                 let tag = record.tag;
                 let expires_at = record.expires_at;
                 if let Some(value) = ValuePointer::of(record) {
-                    let value = &read_value(place, value)?;
+                    let value = &read_value(location, value)?;
                     batch.push(record.key, WriteEffect::Set { value, tag, expires_at });
                     return Ok(());
                 }
@@ -443,8 +447,8 @@ pub fn for_each_write_record(
     while offset < place.offset + place.length {
         let mut length = 0;
         let mut shown = None;
-        // Pin for one effect at a time, so that index nodes can be freed while replay applies each
-        // effect.
+        // Pin the epoch separately for each record. A single long pin would prevent old index nodes
+        // from being freed while the entry is replayed.
         place.segment.record(&pin(), offset, |header, record| {
             length = header.record_length();
             shown = Some(match shown {

@@ -45,9 +45,13 @@ pub enum CheckpointCoverage {
 
 impl CheckpointCoverage {
     /// Classifies the record at `offset`, given that the checkpoint covers its segment up to the
-    /// offset `covered`.
-    pub fn of(offset: u64, covered: u64) -> CheckpointCoverage {
-        if offset < covered { CheckpointCoverage::Reflected } else { CheckpointCoverage::Unknown }
+    /// offset `covered_end`.
+    pub fn of(offset: u64, covered_end: u64) -> CheckpointCoverage {
+        if offset < covered_end {
+            CheckpointCoverage::Reflected
+        } else {
+            CheckpointCoverage::Unknown
+        }
     }
 }
 
@@ -67,13 +71,14 @@ struct FoundLog {
     committed: Option<EntryIndex>,
     /// The oldest entries, which are committed and already applied to the index.
     reflected: EntryLocations,
-    /// The subsequent entries in write order, which may still turn out to have been truncated.
+    /// The entries that follow those in `reflected`, in the order in which they were written. Later
+    /// records may still show that some of them were truncated.
     entries: VecDeque<(EntryLocation, CheckpointCoverage)>,
 }
 
 impl FoundLog {
-    /// Removes the entries that match `gone`. Returns those that also match `took_effect` and have
-    /// yet to be applied to the index.
+    /// Removes the entries for which the `gone` predicate is true. A removed entry is returned if
+    /// it also satisfies `took_effect` and has not been applied to the index yet.
     fn take_out(
         &mut self,
         gone: impl Fn(&EntryLocation) -> bool,
@@ -154,14 +159,14 @@ impl ReplayedLogs {
     pub fn entry(
         &mut self,
         shard: ShardId,
-        place: EntryLocation,
+        location: EntryLocation,
         header: &EntryHeader,
         coverage: CheckpointCoverage,
     ) -> Vec<EntryLocation> {
         let log = self.logs.entry(shard).or_default();
         log.committed = log.committed.max(header.committed);
-        let is_certain = log.state_from == Some(place.segment.id);
-        log.entries.push_back((place, coverage));
+        let is_certain = log.state_from == Some(location.segment.id);
+        log.entries.push_back((location, coverage));
         if is_certain { log.take_committed() } else { Vec::new() }
     }
 
@@ -184,8 +189,9 @@ impl ReplayedLogs {
                 || is_dead(place)
         };
         let mut due = log.take_out(is_gone, |place| !is_dead(place));
-        // Overwrite the commit index instead of taking the maximum. A state record covers all
-        // earlier commits, so a lower value means that it belongs to a different replica.
+        // Overwrite the commit index instead of taking the maximum. A state record reflects all
+        // earlier commits, so its commit index can be lower only if the record belongs to a
+        // different replica.
         log.committed = state.committed.map(|id| id.index).max(purged);
         log.state = state;
         log.state_from = Some(segment);

@@ -113,8 +113,8 @@ impl ReplicatedLogsGuard<'_> {
     pub fn ensure_shard_states_written(&mut self) {
         let active = self.appender.active_segment().map(|segment| segment.id);
         if self.tables.states_from != active {
-            // A failure, such as a full disk, can be ignored. The next write retries, and no
-            // segment is removed until it succeeds.
+            // A failure, such as a full disk, can be ignored. The next write tries again, and no
+            // segment is removed until the shard states have been written.
             let _ = self.write_all_shard_states();
         }
     }
@@ -157,8 +157,9 @@ impl ReplicatedLogsGuard<'_> {
         let mut born: Vec<Sequence> = logs.map(|segment| segment.born).collect();
         born.sort();
         let may_hold = |dead: &TruncatedRange, number: usize| {
-            // Use the segment after next as the upper bound, because the next one may have been
-            // created in advance, while this one was still being written.
+            // Bound this segment's sequence numbers by the creation of the segment after next. The
+            // next segment gives no such bound, because it may have been created in advance, while
+            // this one was still being written.
             let end = born.get(number + 2);
             born[number] <= dead.last && end.is_none_or(|end| dead.first < *end)
         };

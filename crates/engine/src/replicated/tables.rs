@@ -106,28 +106,29 @@ pub struct ReplicaTables {
 impl ReplicaTables {
     /// Adds an entry to the end of a shard's log, and tracks it as pending unless it has already
     /// been applied.
-    pub fn push(&mut self, shard: ShardId, place: EntryLocation) {
-        place.segment.retain_for_log_entry();
+    pub fn push(&mut self, shard: ShardId, location: EntryLocation) {
+        location.segment.retain_for_log_entry();
         let log = self.shards.entry(shard).or_default();
         let last = log.entries.last();
-        let follows = last.as_ref().is_none_or(|last| last.id.index.next() == place.id.index);
+        let follows = last.as_ref().is_none_or(|last| last.id.index.next() == location.id.index);
         assert!(follows, "entries are consecutive");
         let is_pending_here = |it: &EntryLocation| {
-            it.segment.id == place.segment.id && Some(it.id.index) > log.applied.map(|id| id.index)
+            it.segment.id == location.segment.id
+                && Some(it.id.index) > log.applied.map(|id| id.index)
         };
-        if is_pending_here(&place) && !last.as_ref().is_some_and(is_pending_here) {
-            self.pending.insert(pending_key(&place));
+        if is_pending_here(&location) && !last.as_ref().is_some_and(is_pending_here) {
+            self.pending.insert(pending_key(&location));
         }
-        log.entries.push(place);
+        log.entries.push(location);
     }
 
     /// Records that these entries, the next in the shard's log, have been applied to the index.
-    pub fn mark_applied(&mut self, shard: ShardId, places: &[EntryLocation]) {
-        for place in places {
+    pub fn mark_applied(&mut self, shard: ShardId, locations: &[EntryLocation]) {
+        for place in locations {
             self.pending.remove(&pending_key(place));
         }
         let after = |last: &EntryLocation| self.shards.get(&shard)?.place(last.id.index.next());
-        if let Some(next) = places.last().and_then(after) {
+        if let Some(next) = locations.last().and_then(after) {
             self.pending.insert(pending_key(&next));
         }
     }
@@ -141,12 +142,16 @@ impl ReplicaTables {
         });
     }
 
-    /// Removes the unapplied entries at position `from` and later, and returns the segments that
-    /// held them.
-    pub fn drop_entries_from(&mut self, shard: ShardId, from: usize) -> Vec<Arc<Segment>> {
+    /// Removes the unapplied entries at position `first_position` and later, and returns the
+    /// segments that held them.
+    pub fn drop_entries_from(
+        &mut self,
+        shard: ShardId,
+        first_position: usize,
+    ) -> Vec<Arc<Segment>> {
         let log = self.shards.entry(shard).or_default();
         let mut segments = BTreeMap::new();
-        while log.entries.count() > from
+        while log.entries.count() > first_position
             && let Some(place) = log.entries.pop()
         {
             self.pending.remove(&pending_key(&place));
@@ -163,10 +168,10 @@ impl ReplicaTables {
         first.filter(|(of, ..)| *of == segment).map_or(end, |(_, offset, _)| *offset)
     }
 
-    /// Returns the sequence number up to which all records have been applied to the index. `last`
-    /// is the last sequence number in the log.
-    pub fn applied_sequence(&self, last: Sequence) -> Sequence {
-        self.pending.first().map_or(last, |(.., first)| Sequence(first.0 - 1))
+    /// Returns the sequence number up to which all records have been applied to the index.
+    /// `last_sequence` is the last sequence number in the log.
+    pub fn applied_sequence(&self, last_sequence: Sequence) -> Sequence {
+        self.pending.first().map_or(last_sequence, |(.., first)| Sequence(first.0 - 1))
     }
 
     /// Returns whether the record of `shard` with this sequence number was truncated.
@@ -213,9 +218,10 @@ impl Replicas {
     }
 
     /// Returns the sequence number up to which all records have been applied to the index. Records
-    /// outside replicated entries must already be applied up to `last`.
-    pub fn applied_sequence(&self, last: Sequence) -> Sequence {
-        if self.is_in_use() { self.lock().applied_sequence(last) } else { last }
+    /// that do not belong to a replicated log entry must already have been applied up to the
+    /// sequence number `upper_bound`.
+    pub fn applied_sequence(&self, upper_bound: Sequence) -> Sequence {
+        if self.is_in_use() { self.lock().applied_sequence(upper_bound) } else { upper_bound }
     }
 
     /// Returns the segment that contains the oldest unapplied entry.
@@ -226,8 +232,8 @@ impl Replicas {
         self.lock().pending.first().map(|(segment, ..)| *segment)
     }
 
-    /// Returns whether `segment` can be removed without losing the state of a replicated log, which
-    /// requires that later segments durably store newer states for all shards.
+    /// Returns whether `segment` can be removed without losing the state of a replicated log. This
+    /// is the case once later segments contain a newer, durable state record for every shard.
     pub fn are_state_records_superseded(&self, segment: &Segment) -> bool {
         if !self.is_in_use() || segment.role == SegmentRole::Survivors {
             return true;

@@ -196,8 +196,8 @@ fn corruption_during_apply_stops_only_the_affected_log() {
     assert_eq!(store.len(), 5);
 }
 
-/// A compaction output segment that was created before the segment with an unapplied entry can
-/// still receive records that are newer than that entry.
+/// Compaction can write records that are newer than an unapplied entry into a segment that is older
+/// than the entry's own segment.
 #[test]
 fn a_key_removed_after_a_pending_entry_is_not_resurrected() {
     remove_key_after_pending_entry(Gap::Waits);
@@ -274,9 +274,9 @@ fn remove_key_after_pending_entry(gap: Gap) {
     }
 }
 
-/// Compaction copies some keys, and they are then removed just before an uncommitted entry in the
-/// active segment. Recovery does not replay those removals, but must not resurrect the keys from
-/// their copies.
+/// In this test, some keys are copied by compaction and then removed. The removals directly precede
+/// an uncommitted entry in the active segment. Recovery does not replay those removals, but it must
+/// not resurrect the keys from their copies either.
 #[test]
 fn a_removed_key_is_not_resurrected_from_compaction_output() {
     let mut tried = 0;
@@ -322,8 +322,8 @@ fn what_belongs_to_no_entry_outlives_a_truncation_of_shard_0() {
         batch.set(key, vec![b'x'; 300]);
         batch
     };
-    // An unpurged entry keeps its segment alive, including the old value of a key that is removed
-    // later.
+    // A log entry that has not been purged prevents its segment from being deleted. That segment
+    // also holds the old value of a key that is removed later.
     let kept = store.create_replica(ShardId(1)).unwrap();
     let overruled = store.create_replica(ShardId(0)).unwrap();
     kept.append(&[NewEntry { id: id(0), payload: Payload::Effects(&filled("removed")) }]).unwrap();
@@ -370,8 +370,8 @@ fn a_backup_includes_the_last_applied_entry() {
     assert_eq!(backup.get("key").unwrap().as_deref(), Some(&b"value"[..]));
 }
 
-/// Rejecting an entry at append time would stall the log, so `check_batch_fits_entry` must predict exactly
-/// which entries are accepted.
+/// Rejecting an entry at append time would stall the log, so `check_batch_fits_entry` must predict
+/// exactly which entries are accepted.
 #[test]
 fn check_effects_agrees_with_append() {
     let store = open(&SimDisk::new());

@@ -52,9 +52,10 @@ impl Appendable for RecordDraft<'_> {
         }
     }
 
-    /// Allows replicated records to use reserved disk space. The leader rejects writes that grow
-    /// the store before it creates entries. A replica that rejected an entry would stall, and could
-    /// then no longer apply removals to free space.
+    /// Allows replicated records to use reserved disk space. This is safe because, when space is
+    /// short, the leader rejects writes that would grow the store before they become log entries.
+    /// It is necessary because a replica that rejected an entry would stall, and could then no
+    /// longer apply the removals that would free space.
     fn claim(&self) -> SpaceClaim {
         match self {
             RecordDraft::State { .. } => SpaceClaim::Compaction,
@@ -131,7 +132,8 @@ impl<'a> ReplicatedLogsGuard<'a> {
         ReplicatedLogsGuard { contents, replicas, tables: replicas.lock(), appender }
     }
 
-    /// Runs `change` with the appender and the tables locked. Fails if the store is closed.
+    /// Runs `change` while holding the locks on the appender and on the replica tables. Fails if
+    /// the store is closed.
     pub(super) fn with_lock(
         core: &'a StoreCore,
         change: impl FnOnce(&mut ReplicatedLogsGuard<'a>) -> Result<()>,

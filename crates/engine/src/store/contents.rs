@@ -67,8 +67,8 @@ impl StoreContents {
     pub fn check_writable(&self) -> Result<()> {
         match self.access {
             StoreAccess::ReadWrite => Ok(()),
-            // A read-only store is fenced with `Error::ReadOnly` when it is opened, so this returns
-            // that error.
+            // This returns `Error::ReadOnly`, because opening a store read-only sets that error on
+            // the fence that blocks writes.
             StoreAccess::ReadOnly => self.segments.fence.check(),
         }
     }
@@ -222,17 +222,22 @@ impl StoreContents {
         }
     }
 
-    /// Starts read-ahead for the records at `places`, unless they are already in memory. A thread
-    /// that must not block skips this, because its misses are fetched later.
-    pub fn start_read_ahead(&self, keyspace: &KeyspaceState, places: &[Location], guard: &Guard) {
+    /// Starts read-ahead for the records at `locations`, unless they are already in memory. A
+    /// thread that must not block skips this, because its misses are fetched later.
+    pub fn start_read_ahead(
+        &self,
+        keyspace: &KeyspaceState,
+        locations: &[Location],
+        guard: &Guard,
+    ) {
         let is_resident = |location: &Location| {
             self.segment(*location, guard).file().is_resident(location.offset(), 1)
         };
-        if places.len() > 1
+        if locations.len() > 1
             && !DiskWaitPolicy::is_disk_wait_forbidden()
-            && keyspace.cold_records.should_read_ahead(places, is_resident)
+            && keyspace.cold_records.should_read_ahead(locations, is_resident)
         {
-            read_ahead::start_read_ahead(&self.segments, places.to_vec());
+            read_ahead::start_read_ahead(&self.segments, locations.to_vec());
         }
     }
 
@@ -245,16 +250,16 @@ impl StoreContents {
     pub fn require(
         &self,
         keyspace: &KeyspaceState,
-        places: &[Location],
+        locations: &[Location],
         guard: &Guard,
     ) -> Result<()> {
         if !DiskWaitPolicy::is_disk_wait_forbidden() {
-            self.start_read_ahead(keyspace, places, guard);
+            self.start_read_ahead(keyspace, locations, guard);
             return Ok(());
         }
-        let mut places = places.to_vec();
-        places.sort_unstable();
-        let runs = places.chunk_by(Segment::are_adjacent);
+        let mut locations = locations.to_vec();
+        locations.sort_unstable();
+        let runs = locations.chunk_by(Segment::are_adjacent);
         let missed =
             runs.filter(|run| !self.segment(run[0], guard).check_records_resident(guard, run));
         if missed.count() == 0 { Ok(()) } else { Err(Error::NotInMemory) }
@@ -312,9 +317,9 @@ impl StoreContents {
         segment: &Segment,
         part: Range<u64>,
     ) -> impl Iterator<Item = u64> {
-        // First check the records whose index entries were replaced without being read. If only
-        // such a record's value is corrupt, it usually turns out to be stale. If its key is
-        // corrupt, it must still be treated as live.
+        // First verify the blind writes, which replaced index entries without reading the old
+        // records. If such a record has a corrupt value but an intact key, it usually turns out to
+        // be stale. If its key is corrupt, the record must still be treated as live.
         let _ = blind::verify_segment(&self.segments, &self.keyspaces, segment);
         let slot = segment.slot;
         let places = self.all_locations().filter(move |place| place.slot() == slot);
@@ -336,15 +341,15 @@ fn load_if_cold(segments: &Segments, keyspace: &KeyspaceState, place: Location, 
     }
 }
 
-/// Retries `look` if it fails because a file is missing. Unmapped files are opened by name, and
-/// compaction may have just deleted one.
-pub fn retry_if_file_missing<T>(mut look: impl FnMut() -> Result<T>) -> Result<T> {
+/// Retries `operation` if it fails because a file is missing. Unmapped files are opened by name,
+/// and compaction may have just deleted one.
+pub fn retry_if_file_missing<T>(mut operation: impl FnMut() -> Result<T>) -> Result<T> {
     const ATTEMPTS: usize = 4;
     for _ in 1..ATTEMPTS {
-        let seen = look();
+        let seen = operation();
         if !seen.as_ref().is_err_and(Error::is_not_found) {
             return seen;
         }
     }
-    look()
+    operation()
 }

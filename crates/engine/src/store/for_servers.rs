@@ -139,14 +139,15 @@ impl KvStore {
         misses.fetch(&self.contents().segments);
     }
 
-    /// Returns whether [`fetch_with_direct_io`](KvStore::fetch_with_direct_io) is the most efficient way to
-    /// read individual records.
+    /// Returns whether [`fetch_with_direct_io`](KvStore::fetch_with_direct_io) is the most
+    /// efficient way to read individual records.
     pub fn uses_direct_io(&self) -> bool {
         self.contents().segments.memory.uses_direct_io()
     }
 
-    /// Reads the short records of several requests concurrently and removes them from `misses`. The
-    /// remaining records must be read with [`fetch_missed_records`](KvStore::fetch_missed_records).
+    /// Uses direct I/O to concurrently read the short records that several requests did not find in
+    /// memory, and removes those records from `misses`. The remaining records must be read with
+    /// [`fetch_missed_records`](KvStore::fetch_missed_records).
     pub fn fetch_with_direct_io<'m>(&self, misses: impl IntoIterator<Item = &'m mut CacheMisses>) {
         CacheMisses::fetch_with_direct_io(misses, &self.contents().segments);
     }
@@ -260,12 +261,12 @@ impl KvStore {
 
     /// Makes compaction reclaim space even when it would free only a few segments.
     ///
-    /// This is intended for size-limited stores, in which removed records tend to be adjacent. When
-    /// it is enabled, a small volume gets small segments, and a write that finds the disk full
-    /// compacts the log before being rejected.
-    pub fn set_aggressive_compaction(&self, yes: bool) {
-        self.core().compactor.saves_space.store(yes, Ordering::Relaxed);
-        if yes {
+    /// This is intended for size-limited stores, in which removed records tend to be adjacent. In
+    /// this mode, the store uses small segments if its volume is small. If a write finds the disk
+    /// full, the store also tries to compact the log before it rejects the write.
+    pub fn set_aggressive_compaction(&self, enabled: bool) {
+        self.core().compactor.saves_space.store(enabled, Ordering::Relaxed);
+        if enabled {
             self.contents().segments.cap_segment_size_for_volume();
         }
     }
@@ -295,8 +296,8 @@ impl KvStore {
             segments.reserve.set_quotas(segments.shares(0));
             return segments.reserve.fullness();
         }
-        // Without a maintenance thread, the reserve must be restored here, and waiting would not
-        // free any space.
+        // There is no maintenance thread, so restore the disk reserve here. Writers should not wait
+        // either, because nothing would free space in the meantime.
         if segments.reserve.is_partly_used() {
             let _ = segments.replenish_disk_reserve(0);
         }
@@ -309,8 +310,8 @@ impl KvStore {
         self.contents().segments.reserve.available_reserved_bytes(claim)
     }
 
-    /// Enlarges the disk reserve so that a removal that writes `bytes()` in one batch fits on a full
-    /// disk, as far as the free space allows. This replaces any earlier request.
+    /// Enlarges the disk reserve so that a removal that writes `bytes()` in one batch fits on a
+    /// full disk, as far as the free space allows. This replaces any earlier request.
     ///
     /// No extra space is reserved, and `bytes` is not called, while the volume has more than 1 GiB
     /// to spare, or if the store [saves space](KvStore::set_aggressive_compaction). The caller
@@ -361,8 +362,8 @@ impl KvStore {
     }
 
     /// Returns [`Stats::live_bytes`](crate::Stats::live_bytes) without computing the other
-    /// statistics, except that a record just copied by compaction is counted only once. This is
-    /// cheap enough to call ten times per second.
+    /// statistics. Unlike that field, the result counts a record only once if compaction has just
+    /// copied it. This is cheap enough to call ten times per second.
     pub fn live_bytes(&self) -> u64 {
         let segments = self.contents().segments.all();
         let (log, stale) = segments.iter().fold((0_u64, 0_u64), |(log, stale), segment| {
@@ -374,15 +375,16 @@ impl KvStore {
 
 /// Scanning records in log order.
 impl KvStore {
-    /// Starts indexing the log by the section that `section_of` assigns to each key, and lets
-    /// compaction group records by section. The same function must be supplied every time the store
-    /// is opened.
+    /// Starts maintaining a section index for the log, and lets compaction group records by
+    /// section. A section is a group of keys, and `section_of` returns the section of each key. The
+    /// same function must be supplied every time the store is opened.
     pub fn enable_section_index(&self, section_of: SectionOf) {
         self.contents().segments.section_of.get_or_init(|| section_of);
     }
 
-    /// Starts a scan of the live records older than version `older_than` that were written either
-    /// through the logs of `shards` or outside any replicated log.
+    /// Starts a scan of the live records whose version is below `older_than`. The scan covers
+    /// records written through the replicated logs of `shards`, as well as records written outside
+    /// any replicated log.
     ///
     /// # Errors
     /// Returns [`Error::Closed`] if the store is closed.
@@ -484,7 +486,8 @@ impl KvStore {
         self.contents().hides_keys.store(true, Ordering::Release);
     }
 
-    /// Returns whether the next recovery will skip the position of this corruption.
+    /// Returns whether the next recovery will skip the part of the log in which `corruption` was
+    /// found.
     ///
     /// # Errors
     /// Returns [`Error::Closed`] if the store is closed.
@@ -496,8 +499,8 @@ impl KvStore {
             .is_none_or(|(segment, offset)| offset < segment.replay_start()))
     }
 
-    /// Writes a checkpoint that covers the corrupt position, so that the next recovery skips it,
-    /// provided that no data there is needed.
+    /// Writes a checkpoint that covers the corrupt position, so that the next recovery skips that
+    /// position. This is possible only if none of the data there is still needed.
     ///
     /// # Errors
     /// Returns [`Error::Closed`], [`Error::DiskFull`], [`Error::Fenced`] or [`Error::Io`] if the

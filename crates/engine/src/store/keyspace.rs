@@ -269,9 +269,10 @@ impl Keyspace {
     /// there is nothing to wait for, and must not block. Batches submitted by the same thread take
     /// effect in order.
     ///
-    /// The caller should apply backpressure while [`slows_writers`](crate::KvStore::is_throttling_writes)
-    /// returns `true`. Like any write, this call waits while a
-    /// [transaction](crate::KvStore::transaction) has exclusive write access.
+    /// The caller should apply backpressure while
+    /// [`is_throttling_writes`](crate::KvStore::is_throttling_writes) returns `true`. Like any
+    /// write, this call waits while a [transaction](crate::KvStore::transaction) has exclusive
+    /// write access.
     pub fn submit(&self, batch: &WriteBatch, done: impl FnOnce(Result<Sequence>) + Send + 'static) {
         if batch.is_no_op() {
             return done(Ok(self.contents().segments.last_sequence()));

@@ -203,8 +203,8 @@ impl Keyspace {
         })
     }
 
-    /// Runs `search` on the tree with the thread pinned, so that the records it refers to stay
-    /// readable.
+    /// Runs `search` on the tree. The thread holds an epoch pin during the search, so the log
+    /// records that the tree points to remain readable.
     fn search_tree<T>(
         &self,
         mut search: impl FnMut(&Tree, &LogKeyReader<'_>) -> Result<T>,

@@ -1,6 +1,6 @@
-//! Appends writes to the log, after which [`apply`](crate::store::write::apply) applies them to the index. If
-//! writes must be durable before they are acknowledged, a group commit syncs them between these two
-//! steps.
+//! Appends writes to the log, after which [`apply`](crate::store::write::apply) applies them to the
+//! index. If writes must be durable before they are acknowledged, a group commit syncs them between
+//! these two steps.
 
 pub mod apply;
 pub mod batch;
@@ -89,8 +89,8 @@ pub(super) struct BatchLookup {
 }
 
 impl BatchWriter {
-    /// Runs `write` once no transaction has [exclusive write access](crate::store::transaction::turns). If the disk is
-    /// full, frees space and retries.
+    /// Runs `write` once no transaction has [exclusive write
+    /// access](crate::store::transaction::turns). If the disk is full, frees space and retries.
     pub(super) fn with_write_admission<T>(
         &self,
         claim: impl FnOnce() -> SpaceClaim,
@@ -445,9 +445,11 @@ impl BatchWriter {
             && longest > reserve.guaranteed_compaction_bytes() / 2
     }
 
-    /// Appends a batch and applies it immediately. This is used when writes need not be synced
-    /// first, and during a KVS1 conversion, which becomes durable as a whole. `guard` must have
-    /// been held since the keys were looked up.
+    /// Appends a batch and applies it to the index without waiting for a sync. This is used when
+    /// writes may become visible before they are synced. It is also used when converting a KVS1
+    /// store, because the whole conversion is made durable at once.
+    ///
+    /// `guard` must have been held since the keys were looked up.
     fn append_and_apply(
         &self,
         appender: &mut Appender,

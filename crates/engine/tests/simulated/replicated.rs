@@ -333,8 +333,8 @@ fn a_tombstone_is_kept_for_a_value_rewritten_before_it_was_applied() {
     log.purge(id(1, 0)).unwrap();
     fill(&store, "a");
     fill(&store, "a");
-    // This remove is appended before compaction rewrites the value that it removes, but is applied
-    // afterwards.
+    // Append a removal of the key, let compaction rewrite the key's value, and only then apply the
+    // removal.
     let mut batch = WriteBatch::new();
     batch.remove("key");
     log.append(&[NewEntry { id: id(1, 1), payload: Payload::Effects(&batch) }]).unwrap();

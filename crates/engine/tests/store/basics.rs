@@ -302,8 +302,8 @@ fn a_compaction_cut_by_a_read_error_leaves_nothing_behind() {
     assert_eq!(corrupt, 1, "only the record on the broken media");
 }
 
-/// Maintenance calls made during an export or verification on the same thread must fail, because
-/// they would deadlock on a lock that the thread already holds.
+/// A thread that is running an export or verification must get an error if it calls a maintenance
+/// method. The call would otherwise deadlock on a lock that the thread already holds.
 #[test]
 fn a_store_refuses_to_wait_for_its_own_caller() {
     let directory = tempfile::tempdir().unwrap();

@@ -259,8 +259,8 @@ fn a_dictionary_is_removed_with_the_last_value() {
     assert_eq!(store.stats().log_bytes, 0);
 }
 
-/// Compaction on a full disk must work with any compression setting, even though uncompressed
-/// copies would need more space than it frees.
+/// Compaction on a full disk must work with any compression setting, even though copying the
+/// records without compression would use more space than the compaction frees.
 #[test]
 fn a_full_disk_is_emptied_whatever_the_option() {
     for compression in [Compression::Never, Compression::Auto, Compression::Always] {

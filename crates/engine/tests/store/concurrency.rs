@@ -57,7 +57,7 @@ fn checksum(bytes: &[u8]) -> u32 {
 }
 
 /// The progress of the writes to one key. `started` is advanced before each write and `done` after
-/// its acknowledgment. Even counters are sets and odd ones are removes.
+/// its acknowledgment. Even counter values stand for sets, and odd values for removals.
 struct Progress {
     is_removed_at_times: bool,
     started: AtomicU64,
@@ -298,8 +298,8 @@ fn only_one_takes_a_key_that_is_absent() {
                 let key = &key;
                 scope.spawn(move || {
                     let outcome = store.set_with(key, thread.to_string(), once).unwrap();
-                    // A writer whose condition failed must be able to read the value of the write
-                    // that beat it, which is durable and applied by now.
+                    // A writer whose condition failed must be able to read the winning writer's
+                    // value, because that write is durable and applied by now.
                     let seen = store.get(key).unwrap().expect("somebody has won");
                     outcomes.lock().unwrap().push((thread, outcome, seen));
                 });

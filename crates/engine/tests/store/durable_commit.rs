@@ -22,7 +22,7 @@ const THREADS: u64 = 8;
 
 // --- A disk whose syncs can be blocked ---
 
-/// Counts syncs of the log, and blocks them while it is shut.
+/// A gate that counts log syncs and blocks them while the gate is closed.
 #[derive(Debug, Default)]
 struct Gate {
     is_shut: Mutex<bool>,
@@ -224,8 +224,8 @@ fn writers_that_wait_share_one_sync() {
                 bench.gate().set(false);
             });
         }
-        // Each round needs one sync for the first writer, and one for all writers that arrived
-        // during it.
+        // Each round needs one sync for the first writer, and a second one that is shared by all
+        // writers that arrived during the first sync.
         let syncs = bench.gate().syncs() - before;
         assert!(syncs <= 2 * ROUNDS, "{syncs} syncs for {} writes", ROUNDS * THREADS);
         let store = bench.after_power_cut();
@@ -235,8 +235,8 @@ fn writers_that_wait_share_one_sync() {
     }
 }
 
-/// Checks that concurrent transactions share a sync when they increment the same key, which they
-/// read with `read`.
+/// Checks that concurrent transactions that increment the same key are committed by a single sync.
+/// Each transaction calls `read` to get the key's value.
 fn share_one_sync(read: fn(&mut Transaction, &Keyspace) -> Result<u8, Error>) {
     let bench = Fixture::new(Maintenance::Background);
     let store = &bench.store;
@@ -262,7 +262,8 @@ fn share_one_sync(read: fn(&mut Transaction, &Keyspace) -> Result<u8, Error>) {
         all_appended
     });
     assert!(all_appended, "a transaction waited for the sync of another one");
-    // Expect one sync for the first transaction, and one for all that arrived during it.
+    // Expect one sync for the first transaction, and a second one that is shared by all
+    // transactions that arrived during the first sync.
     assert!(bench.gate().syncs() - syncs <= 2);
     assert_eq!(bench.after_power_cut().get("k").unwrap().unwrap(), [THREADS as u8]);
 }
@@ -421,7 +422,8 @@ fn a_declined_write_waits_for_the_sync_of_the_write_it_depends_on() {
         bench.gate().set(false);
     });
     assert!(refused.load(Ordering::SeqCst));
-    // A result that depends on an unsynced removal must wait for its sync too.
+    // Likewise, a result that depends on a removal must not be returned until that removal has been
+    // synced.
     bench.gate().set(true);
     let start = bench.bytes();
     std::thread::scope(|scope| {
@@ -452,8 +454,9 @@ fn when_the_sync_fails_no_batch_of_its_group_is_acknowledged_or_refused() {
         give_time();
         bench.gate().set(false);
         assert!(written.join().unwrap().unwrap_err().is_outcome_unknown());
-        // A write whose condition fails appends nothing, so the test cannot tell when it has
-        // started. If it starts late, the store is already rejecting all writes.
+        // Either error is possible. A write whose condition fails appends nothing, so the test
+        // cannot wait for that write to start. If it starts late, the store is already rejecting
+        // all writes.
         let error = refused.join().unwrap().unwrap_err();
         assert!(matches!(error, Error::OutcomeUnknown { .. } | Error::Fenced { .. }), "{error}");
         assert!(other.join().unwrap().unwrap_err().is_outcome_unknown());

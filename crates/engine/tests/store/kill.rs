@@ -174,7 +174,8 @@ fn record_ack(line: &str, acknowledged: &mut Acknowledged) -> bool {
     let (Ok(thread), Ok(counter)) = (thread.parse::<usize>(), counter.parse::<u64>()) else {
         return false;
     };
-    // Take the maximum, because a truncated line yields a smaller number.
+    // Keep the highest counter seen, because killing the child may cut off its last line in the
+    // middle of the number.
     acknowledged[thread] = acknowledged[thread].max(counter);
     true
 }

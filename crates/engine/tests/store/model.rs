@@ -115,8 +115,9 @@ fn agrees_with_a_map_on_the_real_disk() {
     run(|_| TestDisk::real(), |setup| setup, 15, 60);
 }
 
-/// Checks live-byte accounting with a restricted set of operations, because in the other tests an
-/// expiry or a cleared keyspace soon makes the expected count unknown.
+/// Checks the store's count of live bytes, using only operations whose effect on it is known. The
+/// other tests cannot check it for long, because the model loses track of the count after a write
+/// with an expiry or a cleared keyspace.
 #[test]
 fn counts_the_live_bytes_of_compressed_values() {
     let operations = prop::collection::vec(operation::known_size_operation_strategy(), 60);

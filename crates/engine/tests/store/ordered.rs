@@ -140,7 +140,7 @@ fn a_corrupt_record_affects_no_other_key() {
 }
 
 /// The batches span two keyspaces and contain more changes than the store looks up in one pass.
-/// Each overwrites and removes keys from earlier batches, and writes some keys twice.
+/// Each batch overwrites and removes keys from earlier batches, and writes some keys twice.
 #[test]
 fn long_batches_change_the_right_keys() {
     for durability in [Durability::Always, Durability::Os] {

@@ -67,8 +67,8 @@ fn files(disk: &SimDisk, ending: &str) -> Vec<PathBuf> {
     paths.filter(|path| path.extension().is_some_and(|it| it == ending)).collect()
 }
 
-/// Asserts that a scan finds all `expected` keys while reading less than `1 / part` of the log, as
-/// measured by the counter `bytes`.
+/// Asserts that a scan finds all `expected` keys and reads less than `1 / part` of the log. `bytes`
+/// must return the total number of bytes read so far.
 #[track_caller]
 fn assert_reads(store: &KvStore, expected: &Keys, bytes: impl Fn() -> u64, part: u64) {
     let before = bytes();

@@ -14,7 +14,7 @@ fn visit(directory: &Path, write: impl Fn(&KvStore)) {
 
 fn size(directory: &Path) -> u64 {
     let files = std::fs::read_dir(directory.join("segments")).unwrap().map(Result::unwrap);
-    // The reserve for a full disk does not count as used space.
+    // The file that reserves space in case the disk fills up does not count as used space.
     let files = files.filter(|file| file.file_name() != "reserve");
     files.map(|file| file.metadata().unwrap().len()).sum()
 }

@@ -68,8 +68,8 @@ fn a_new_value_does_not_inherit_the_tag() {
     assert_eq!(["a", "b", "c"].map(|key| tag(&store, key)), [Some(ValueTag::PLAIN); 3]);
 }
 
-/// Changing the deadline of a large value writes a record without the value, which must still carry
-/// its tag.
+/// Changing the deadline of a large value writes a record that omits the value. That record must
+/// still carry the value's tag.
 #[test]
 fn a_deadline_has_the_tag_of_its_value() {
     let disk = SimDisk::new();

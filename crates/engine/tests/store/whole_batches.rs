@@ -37,7 +37,8 @@ fn text(state: u64) -> String {
     state.to_string()
 }
 
-/// The earliest state that the store can be in, given what one reader has seen.
+/// A lower bound on the store's current state, based on the states that one reader has already
+/// seen.
 #[derive(Default)]
 struct Known {
     earliest: u64,
@@ -51,7 +52,8 @@ impl Known {
                 assert!(state >= earliest, "{what}: state {state} after state {earliest} was seen");
                 self.earliest = state;
             }
-            // A missing key means that the store has reached an odd state.
+            // Keys are missing only in odd-numbered states, so the store must have reached such a
+            // state.
             None => self.earliest |= 1,
         }
     }

@@ -24,8 +24,8 @@ pub enum PermissionDenial {
     Database,
     /// The user may not run the command.
     Command,
-    /// The command reads or writes all keys without naming them, and the user may not access all of
-    /// them.
+    /// The command implicitly reads or writes every key, but the user does not have permission for
+    /// all keys.
     AllValues,
     /// The user may not access the key at this argument index.
     Key(usize),
@@ -131,10 +131,11 @@ impl User {
         self.examine(spec, arguments, selected)
     }
 
-    /// Returns whether this user may still use the command in every way that `earlier` could.
-    /// Transactions and scripts can run any command, so for them all rules are compared. Patterns
-    /// are compared as text.
-    pub fn covers_command_permissions(&self, earlier: &User, spec: &CommandSpec) -> bool {
+    /// Returns whether this user may use the command in every way that was permitted to
+    /// `previous_user`, a previous version of the user. If the command runs a transaction or a
+    /// script, all rules are compared, because it can run any other command. Patterns are compared
+    /// as text.
+    pub fn covers_command_permissions(&self, previous_user: &User, spec: &CommandSpec) -> bool {
         let runs_others = spec.is_script() || spec.special == SpecialCommand::Exec;
         let is_kept = |old: &Selector| {
             self.all_selectors().any(|new| match runs_others {
@@ -142,20 +143,26 @@ impl User {
                 false => new.covers_command(old, spec),
             })
         };
-        earlier
+        previous_user
             .all_selectors()
             .filter(|old| runs_others || old.may_allow_command(spec))
             .all(is_kept)
     }
 
     /// Returns whether the user may open `key` with this command. Unlike
-    /// [`permits`](User::check_permissions), this does not depend on knowing which arguments are keys.
-    pub fn permits_key_access(&self, spec: &CommandSpec, key: &[u8], opening: KeyOpenMode) -> bool {
-        self.all_selectors().any(|selector| selector.permits_opening(spec, key, opening))
+    /// [`check_permissions`](User::check_permissions), this does not depend on knowing which
+    /// arguments are keys.
+    pub fn permits_key_access(
+        &self,
+        spec: &CommandSpec,
+        key: &[u8],
+        open_mode: KeyOpenMode,
+    ) -> bool {
+        self.all_selectors().any(|selector| selector.permits_opening(spec, key, open_mode))
     }
 
-    /// Returns whether an already permitted command may access every key in database 0 that starts
-    /// with `prefix`.
+    /// Returns whether a command may access every key in database 0 that starts with `prefix`. The
+    /// command itself must already have passed the permission check.
     pub fn permits_prefix(&self, spec: &CommandSpec, prefix: &[u8], flags: KeyFlags) -> bool {
         let is_candidate = |it: &&Selector| {
             it.may_allow_command(spec) && it.databases.allows_database(Database::FIRST)
@@ -163,7 +170,8 @@ impl User {
         let candidates = || self.all_selectors().filter(is_candidate);
         let covers = |it: &Selector| it.allows_prefix(prefix, flags);
         // If a selector allows the command only with certain first arguments, we cannot tell which
-        // selector permitted the request. In that case, require all candidates to cover the prefix.
+        // selector permitted the request. In that case, require every selector that may have
+        // permitted it to allow the prefix.
         let all_cover = || candidates().all(covers);
         candidates().any(|it| covers(it) && (it.allows_command(spec, None) || all_cover()))
     }
@@ -186,7 +194,8 @@ impl User {
         })
     }
 
-    /// Returns whether this command's reply may show the user the values of all keys.
+    /// Returns whether the user is allowed to see the values of all keys in the reply to this
+    /// command.
     pub fn may_read_all_values(&self, spec: &CommandSpec) -> bool {
         self.all_selectors().any(|it| {
             it.may_allow_command(spec) && self.permits_all_values(it, spec, KeyFlags::ACCESS)
@@ -272,8 +281,8 @@ impl Selector {
     }
 }
 
-/// Returns the minimum access that opening a key requires, allowing for commands whose access
-/// depends on their options.
+/// Returns the minimum permissions needed to open a key. If the command's key flags vary with its
+/// options, the result depends on whether the key is opened for reading or writing.
 fn minimum_access(flags: KeyFlags, opening: KeyOpenMode) -> KeyFlags {
     match opening {
         _ if !flags.contains(KeyFlags::VARIABLE_FLAGS) => flags,

@@ -30,8 +30,9 @@ const FREE_FAILURES: u32 = 3;
 /// Initial delay of the error reply to a failed login. It doubles with each further failure.
 const MIN_DELAY: Duration = Duration::from_millis(10);
 const MAX_DELAY: Duration = Duration::from_secs(1);
-/// How long logins from an address are suspended after it tries a new wrong password. Logins from
-/// all other throttled addresses are suspended for `PAUSE_OF_ALL`.
+/// How long logins from an address are suspended after that address tries a wrong password that it
+/// has not tried recently. Logins from all other throttled addresses are suspended for
+/// `PAUSE_OF_ALL`.
 const PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_OF_ALL: Duration = Duration::from_millis(10);
 /// Time without a failed login after which an address's failures are forgotten.
@@ -115,7 +116,8 @@ impl FailedLoginTracker {
 }
 
 impl Table {
-    /// Returns the time at which a login may be retried, or `None` if its address is not paused.
+    /// Returns the time at which a login may be retried, or `None` if logins from this address are
+    /// not paused.
     fn pause(&mut self, network: IpAddr, now: Duration) -> Option<Duration> {
         let failures = self.by_address.get(&network);
         let failures = failures.filter(|it| it.count >= FREE_FAILURES && !it.is_forgotten(now))?;

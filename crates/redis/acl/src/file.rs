@@ -93,7 +93,8 @@ impl AclStore {
             Some(_) if users.allows_anonymous_access() => {
                 return Err(FileError::OpenDefault(path.to_owned()));
             }
-            // The file takes precedence over the password, as in Redis.
+            // As in Redis, a `default` user defined in the ACL file takes precedence over the
+            // configured password.
             _ if users.contains(DEFAULT) => {}
             Some(password) => users.require_default_password(password, self.commands),
             None => return Err(FileError::NoDefault(path.to_owned())),
@@ -122,9 +123,9 @@ impl AclStore {
     }
 
     /// Writes users to a file for `ACL SAVE`. On error, the file is left unchanged.
-    pub fn save(&self, path: &Path, saved: UserSaveScope) -> Result<(), FileError> {
+    pub fn save(&self, path: &Path, scope: UserSaveScope) -> Result<(), FileError> {
         let _writing = self.lock_for_saving();
-        let mut text = self.acl_lines_to_save(saved).join(&b'\n');
+        let mut text = self.acl_lines_to_save(scope).join(&b'\n');
         text.push(b'\n');
         replace_file(path, &text).map_err(|error| FileError::Io(path.to_owned(), error))
     }

@@ -298,8 +298,8 @@ impl Selector {
         }
     }
 
-    /// Records a command rule for later descriptions, dropping any earlier rules that it
-    /// supersedes.
+    /// Records a command rule so that it appears when the selector is described. Drops any earlier
+    /// rules that it supersedes.
     fn record_rule(&mut self, text: &[u8], permission: Permission) {
         let text = text.to_ascii_lowercase();
         self.rules.retain(|rule| match rule.text.strip_prefix(text.as_slice()) {
@@ -317,14 +317,15 @@ impl Selector {
             && self.databases == AllowedDatabases::All
     }
 
-    /// Returns whether the selector allows the command, where `first` is the argument after the
-    /// command name.
-    pub fn allows_command(&self, spec: &CommandSpec, first: Option<&[u8]>) -> bool {
+    /// Returns whether the selector allows the command, where `first_argument` is the argument
+    /// after the command name.
+    pub fn allows_command(&self, spec: &CommandSpec, first_argument: Option<&[u8]>) -> bool {
         self.all_commands
             || self.commands.contains(spec.id)
-            || first.is_some_and(|first| {
+            || first_argument.is_some_and(|first_argument| {
                 let mut allowed = self.first_arguments.iter();
-                allowed.any(|(id, word)| *id == spec.id && word.eq_ignore_ascii_case(first))
+                allowed
+                    .any(|(id, word)| *id == spec.id && word.eq_ignore_ascii_case(first_argument))
             })
     }
 
@@ -372,11 +373,11 @@ impl Selector {
             && self.databases.is_superset_of(&other.databases)
     }
 
-    /// Returns the cost, in [steps](Pattern::estimated_match_cost), of matching a name of `length` bytes
-    /// against all key and channel patterns.
-    pub fn match_cost(&self, length: usize) -> usize {
+    /// Returns the cost, in [steps](Pattern::estimated_match_cost), of matching a name of
+    /// `name_length` bytes against all key and channel patterns.
+    pub fn match_cost(&self, name_length: usize) -> usize {
         let patterns = self.patterns.iter().map(|it| &it.pattern).chain(&self.channels);
-        patterns.map(|pattern| pattern.estimated_match_cost(length)).sum()
+        patterns.map(|pattern| pattern.estimated_match_cost(name_length)).sum()
     }
 
     pub fn has_key_patterns(&self) -> bool {
@@ -399,7 +400,7 @@ impl Selector {
         self.all_keys
     }
 
-    /// Returns whether the selector allows the access described by `flags` on every key.
+    /// Returns whether the selector grants the permissions in `flags` for every key.
     pub fn allows_access_to_every_key(&self, flags: KeyFlags) -> bool {
         self.all_keys
             || self.patterns.iter().any(|KeyPattern { pattern, access }| {

@@ -22,7 +22,7 @@ pub(super) struct UserDefinitions {
 
 pub(super) type SharedUsers = BTreeMap<Box<[u8]>, UserDefinitions>;
 
-/// The user to which `ACL CLUSTER-SETUSER` applies its rules.
+/// Whether `ACL CLUSTER-SETUSER` applies its rules to a new user or to an existing one.
 pub enum UserUpdateBase {
     New,
     Existing(Arc<User>),
@@ -47,14 +47,14 @@ pub enum UserSaveScope {
 }
 
 impl UserSet {
-    /// Overlays the cluster-wide users from `before` on this set, which has just been loaded from a
-    /// file.
-    pub(super) fn overlay_cluster_users(&mut self, before: &UserSet) {
-        for (name, UserDefinitions { shared, .. }) in &before.shared {
+    /// Applies the cluster-wide users from the previous set, `previous_users`, on top of this set,
+    /// which has just been loaded from a file.
+    pub(super) fn overlay_cluster_users(&mut self, previous_users: &UserSet) {
+        for (name, UserDefinitions { shared, .. }) in &previous_users.shared {
             let own = self.put(name, shared.clone());
             self.shared.insert(name.clone(), UserDefinitions { shared: shared.clone(), own });
         }
-        self.admit_only(before.admitted.clone());
+        self.admit_only(previous_users.admitted.clone());
     }
 
     /// Hides the node's local users that are not listed in `admitted`.
@@ -77,7 +77,8 @@ impl UserSet {
         self.shared.get(name).map_or(self.by_name.get(name), |layers| layers.own.as_ref())
     }
 
-    /// Sets or removes the effective user for `name`, and returns the previous one.
+    /// Sets or removes the user definition that is in effect for `name`, and returns the previous
+    /// one.
     fn put(&mut self, name: &[u8], user: Option<Arc<User>>) -> Option<Arc<User>> {
         match user {
             Some(user) => self.by_name.insert(name.into(), user),
@@ -125,8 +126,8 @@ impl AclStore {
     ) {
         self.modify_users(|users| {
             if users.admitted != admitted {
-                // Register the cluster's names first, so that `admit_only` does not remove those
-                // users and close their connections.
+                // Register the names of the cluster-wide users first, so that `admit_only` does not
+                // remove those users and close their connections.
                 for name in entries.keys() {
                     let own = users.local_user(name).cloned();
                     users
@@ -185,14 +186,14 @@ impl AclStore {
 
     /// Like [`acl_lines`](AclStore::acl_lines), but returns the users that are written to the
     /// node's files.
-    pub fn acl_lines_to_save(&self, saved: UserSaveScope) -> Vec<Vec<u8>> {
-        self.saved(saved).users().map(User::to_acl_line).collect()
+    pub fn acl_lines_to_save(&self, scope: UserSaveScope) -> Vec<Vec<u8>> {
+        self.saved(scope).users().map(User::to_acl_line).collect()
     }
 
     /// Returns whether `password` is the only password of the `default` user.
-    pub fn is_default_password(&self, saved: UserSaveScope, password: &[u8]) -> bool {
+    pub fn is_default_password(&self, scope: UserSaveScope, password: &[u8]) -> bool {
         let only = PasswordDigest::from_password(password).to_string();
-        let users = self.saved(saved);
+        let users = self.saved(scope);
         users.by_name.get(DEFAULT).is_some_and(|user| user.description().passwords == [only])
     }
 

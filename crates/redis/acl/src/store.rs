@@ -277,8 +277,8 @@ impl AclStore {
         UserId(self.next_id.fetch_add(1, Ordering::Relaxed))
     }
 
-    pub(super) fn with_users<T>(&self, look: impl FnOnce(&UserSet) -> T) -> T {
-        look(&self.users.read())
+    pub(super) fn with_users<T>(&self, inspect: impl FnOnce(&UserSet) -> T) -> T {
+        inspect(&self.users.read())
     }
 
     /// Modifies the users under the write lock. The generation is incremented after the change and

@@ -7,8 +7,9 @@ use super::password::PasswordDigest;
 use super::selector::Selector;
 use crate::spec::CommandList;
 
-/// Key or channel length, in bytes, used to limit the cost of a user's patterns. Matching a name
-/// this long against all of them should take about a millisecond at most.
+/// The length, in bytes, of the key or channel name that is assumed when limiting the cost of a
+/// user's patterns. Matching a name of this length against all of the user's patterns should take
+/// at most about a millisecond.
 const LONG_NAME: usize = 1024;
 
 /// Distinguishes users that had the same name at different times.
@@ -31,7 +32,7 @@ pub struct User {
     pub(super) starts_with_channels: bool,
     /// Whether the root selector allows everything, which is the fast path of permission checks.
     unrestricted: bool,
-    /// Whether the user's permitted commands can all access any key.
+    /// Whether every command that the user may run is allowed to access any key.
     opens_all_keys: bool,
 }
 
@@ -134,7 +135,7 @@ impl User {
     }
 
     /// Returns whether `digest` matches one of the user's passwords. To avoid timing leaks, it
-    /// always compares against all of them and against a dummy.
+    /// always compares against all of the passwords and against a dummy digest.
     pub(super) fn has_password(&self, digest: &PasswordDigest) -> bool {
         let mut found = PasswordDigest::DUMMY.matches(digest);
         for password in &self.passwords {
@@ -153,16 +154,17 @@ impl User {
         self.apply_checked(rules, commands, |_| Ok(()))
     }
 
-    /// Like [`apply_rules`](User::apply_rules), but also limits the matching cost of the patterns. A
-    /// user from a file that already exceeds the limit can still be changed, as long as its cost
-    /// does not grow.
+    /// Like [`apply_rules`](User::apply_rules), but also limits the cost of matching the user's
+    /// patterns. A user that was loaded from a file may already exceed the limit. Such a user can
+    /// still be changed, as long as the cost does not grow.
     pub(super) fn apply_client_rules<R: AsRef<[u8]>>(
         &mut self,
         rules: &[R],
         commands: CommandList,
     ) -> Result<(), SetUserError> {
         let most = self.steps().max(STEPS_PER_MILLISECOND);
-        // Checking after every rule also bounds the time spent searching for duplicate patterns.
+        // Check the cost limit after every rule rather than only at the end. This also bounds the
+        // time spent searching for duplicate patterns.
         let check = |user: &User| if user.steps() <= most { Ok(()) } else { Err(RuleError::Cost) };
         self.apply_checked(rules, commands, check)
     }

@@ -221,7 +221,8 @@ fn bitop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
         most = most.max(length);
     }
     let places = operation.deduplicate_operands(&places);
-    // An empty result needs no size check, because it at most removes the target.
+    // An empty result needs no size check, because it is not stored. It only causes the target key
+    // to be removed.
     if most > 0 {
         cx.batch_limits().check_write(target, most)?;
     }

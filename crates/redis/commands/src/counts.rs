@@ -4,23 +4,23 @@ use aryavarth_keyspace::error::CommandError;
 use aryavarth_resp::Args;
 use aryavarth_types::integer;
 
-/// Parses a non-negative integer, failing with the message `refusal` for any other argument.
-pub fn parse_count(word: &[u8], refusal: &'static str) -> Result<usize, CommandError> {
+/// Parses a non-negative integer, failing with the message `error_message` for any other argument.
+pub fn parse_count(word: &[u8], error_message: &'static str) -> Result<usize, CommandError> {
     let count = integer::parse_i64(word).and_then(|count| usize::try_from(count).ok());
-    count.ok_or(CommandError::text(refusal))
+    count.ok_or(CommandError::text(error_message))
 }
 
 /// Parses a number greater than 0.
-pub fn parse_positive(word: &[u8], refusal: &'static str) -> Result<usize, CommandError> {
-    match parse_count(word, refusal)? {
-        0 => Err(CommandError::text(refusal)),
+pub fn parse_positive(word: &[u8], error_message: &'static str) -> Result<usize, CommandError> {
+    match parse_count(word, error_message)? {
+        0 => Err(CommandError::text(error_message)),
         count => Ok(count),
     }
 }
 
 /// Parses a non-negative limit, where 0 means unlimited.
-pub fn parse_limit(word: &[u8], refusal: &'static str) -> Result<usize, CommandError> {
-    match parse_count(word, refusal)? {
+pub fn parse_limit(word: &[u8], error_message: &'static str) -> Result<usize, CommandError> {
+    match parse_count(word, error_message)? {
         0 => Ok(usize::MAX),
         limit => Ok(limit),
     }
@@ -47,8 +47,8 @@ pub struct MultiPopArgs<'a, E> {
 }
 
 impl<'a, E> MultiPopArgs<'a, E> {
-    /// Parses the arguments, starting at `numkeys`. `parse_end` parses the end to pop from, given
-    /// its argument index.
+    /// Parses the arguments, starting at `numkeys`. `parse_end` is called with the index of the
+    /// argument that says which end to pop from, and parses that argument.
     pub fn parse(
         args: Args<'a>,
         parse_end: fn(Args<'_>, usize) -> Result<E, CommandError>,

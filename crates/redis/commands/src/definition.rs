@@ -50,7 +50,8 @@ pub struct Definition<H: 'static> {
     pub spec: CommandSpec,
     /// The command's handler, or `None` if it only has subcommands.
     pub run: Option<H>,
-    /// ACL categories that override those of the command's family.
+    /// The command's own ACL categories. If set, they override the categories that it would inherit
+    /// from its group of related commands.
     pub own_categories: Option<Categories>,
     /// The subcommands as they were declared, before numbers and ACL categories are assigned.
     pub declared_subcommands: &'static [Self],
@@ -83,7 +84,7 @@ impl<H: Copy> Definition<H> {
         Self { spec, run: None, own_categories: None, declared_subcommands: subcommands }.arity(-2)
     }
 
-    /// Adds subcommands to a command that also runs without one.
+    /// Adds subcommands to a command that can also be called without a subcommand.
     pub const fn with_subcommands(mut self, subcommands: &'static [Self]) -> Self {
         self.declared_subcommands = subcommands;
         self
@@ -109,8 +110,9 @@ impl<H: Copy> Definition<H> {
         self
     }
 
-    /// Sets the ACL categories, overriding those of the family. Categories such as `@read`,
-    /// `@write` and `@fast` are derived from the flags.
+    /// Sets the command's ACL categories, overriding those that it would inherit from its group of
+    /// related commands. Categories such as `@read`, `@write` and `@fast` are derived from the
+    /// flags.
     pub const fn categories(mut self, names: &str) -> Self {
         self.own_categories = Some(Categories::parse(names));
         self
@@ -132,16 +134,17 @@ impl<H: Copy> Definition<H> {
         self.key_spec(BeginSearch::Index(first), find, flags)
     }
 
-    /// Declares that the argument at index `count` gives the number of keys that follow, `step`
-    /// arguments apart, as in `EVAL` and `ZUNION`.
+    /// Declares keys that are preceded by their count, as in `EVAL` and `ZUNION`. `count` is the
+    /// index of the argument that holds the number of keys, and `step` is the distance between
+    /// consecutive keys.
     pub const fn counted_keys(self, count: u8, step: u8, flags: &str) -> Self {
         let find = FindKeys::Counted { first: 1, step };
         self.flags("movablekeys").key_spec(BeginSearch::Index(count), find, flags)
     }
 
-    /// Declares keys that follow the keyword `word`, which clients search for starting at argument
-    /// `from`. `find` returns the index of the first key, and the handler must use the same
-    /// function.
+    /// Declares keys that follow the keyword `word`. Clients are told to search for that keyword
+    /// starting at argument `from`. The server calls `find` to get the index of the first key, and
+    /// the command's handler must use the same function.
     ///
     /// Only the first `1 / limit` of the remaining arguments are keys. For example,
     /// `XREAD STREAMS key key id id` has a `limit` of 2.
@@ -180,8 +183,8 @@ impl<H: Copy> Definition<H> {
         self
     }
 
-    /// Sets a function that computes the key flags from the command's options. The flags declared
-    /// with the key must cover the options that need the most access.
+    /// Sets a function that computes the key flags from the command's options. The key's statically
+    /// declared flags must include all the access that any option can require.
     pub const fn dynamic_key_flags(mut self, flags: KeyFlagsFn) -> Self {
         self.spec.key_flags = Some(flags);
         self
@@ -231,7 +234,8 @@ impl<H: Copy> Definition<H> {
         self
     }
 
-    /// Sets which node of a replicated server runs the command, which must have no keys.
+    /// Sets which node of a replicated server runs the command. Use this only for commands that
+    /// take no keys.
     pub const fn runs_on(mut self, node: ExecutingNode) -> Self {
         self.spec.runs_on = node;
         self
@@ -256,7 +260,8 @@ impl<H: Copy> Definition<H> {
         self
     }
 
-    /// Marks a command that can write to any key, so its user needs write permission for all keys.
+    /// Marks a command that can write to any key. A user needs write permission for all keys to run
+    /// it.
     pub const fn writes_all_values(mut self) -> Self {
         self.spec.all_values = Some(KeyFlags::UPDATE);
         self

@@ -69,8 +69,8 @@ pub(super) const COMMANDS: &[Command] = &[
 /// percent, which is six standard deviations.
 const TESTED_ELEMENTS: u64 = 100_000;
 const LARGEST_DEVIATION: u64 = 5;
-/// Maximum number of elements for which `PFADD` reads registers individually. More would touch most
-/// of the value's chunks anyway.
+/// `PFADD` reads registers individually when adding at most this many elements. Adding more would
+/// touch most of the value's chunks anyway.
 const FEW_ELEMENTS: usize = 16;
 
 /// Loads the HyperLogLog at `key`, together with its expiration time.

@@ -7,7 +7,7 @@ use aryavarth_types::integer;
 pub(super) enum SampleCount {
     /// This many distinct elements, or all of them if there are fewer.
     Distinct(usize),
-    /// This many elements sampled with replacement, as requested by a negative `count`.
+    /// Samples the given number of elements with replacement. A negative `count` requests this.
     Repeated(usize),
 }
 

@@ -19,9 +19,9 @@ const BYTES_PER_STEP: usize = 64;
 /// A resource that an operation requests from the owner of its budget before it continues.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BudgetRequest {
-    /// Another millisecond of CPU time.
+    /// The operation asks for one more millisecond of CPU time.
     Time,
-    /// This many bytes of memory, in addition to what the operation already uses.
+    /// A request for this many bytes of memory, in addition to what the operation already uses.
     Memory(usize),
 }
 
@@ -84,10 +84,14 @@ impl<'g> WorkBudget<'g> {
         self.request(BudgetRequest::Memory(bytes))
     }
 
-    /// Reserves capacity for `more` additional items, charging any allocation to the budget.
-    pub(crate) fn reserve<T>(&mut self, items: &mut Vec<T>, more: usize) -> Result<(), JsonError> {
-        if items.capacity() - items.len() < more {
-            let capacity = (items.len() + more).max(2 * items.capacity());
+    /// Reserves capacity for `additional` more items, charging any allocation to the budget.
+    pub(crate) fn reserve<T>(
+        &mut self,
+        items: &mut Vec<T>,
+        additional: usize,
+    ) -> Result<(), JsonError> {
+        if items.capacity() - items.len() < additional {
+            let capacity = (items.len() + additional).max(2 * items.capacity());
             self.charge_allocation((capacity - items.capacity()) * size_of::<T>())?;
             items.reserve_exact(capacity - items.len());
         }

@@ -60,8 +60,8 @@ impl JsonSize {
         Ok(size)
     }
 
-    /// Checks the nesting limit and charges the budget before a value of this size is inserted at
-    /// depth `around`.
+    /// Checks that inserting a value of this size at nesting depth `around` stays within the
+    /// nesting limit, and charges the value's memory to `budget`.
     pub(crate) fn charge_insertion(
         self,
         around: usize,

@@ -173,8 +173,9 @@ enum ElementLocation<'b> {
     Block(Record<'b>),
     /// The element does not exist, because the block that would contain it has been removed.
     Removed(IndexedRecord),
-    /// The element does not exist, and no block covers its key. Holds the preceding record, if any,
-    /// which either stores a single element or has a smaller key prefix.
+    /// The element does not exist, and no block covers its key. This variant holds the preceding
+    /// record, if there is one. That record either stores a single element or has a smaller key
+    /// prefix.
     Behind(Option<Record<'b>>),
 }
 
@@ -188,8 +189,8 @@ fn reaches(record: &ChangedRecord<'_>, key: &[u8]) -> bool {
 }
 
 impl<'b> ElementBlockReader<'b> {
-    /// Passes the key and value of a record to `take`. If `take` is called twice, its last result
-    /// is returned.
+    /// Passes the key and value of a record to `take`, and returns the result. `take` may be called
+    /// twice, in which case the result of the second call is returned.
     #[inline]
     fn content<T>(
         &self,
@@ -256,9 +257,9 @@ impl<'b> ElementBlockReader<'b> {
         })
     }
 
-    /// Passes the value of an element to `take`, which may be called twice. Returns whether the
+    /// Passes the value of an element to `on_value`, which may be called twice. Returns whether the
     /// element exists.
-    pub fn get(&self, key: &[u8], take: &mut dyn FnMut(&[u8])) -> Result<bool> {
+    pub fn get(&self, key: &[u8], on_value: &mut dyn FnMut(&[u8])) -> Result<bool> {
         let (ElementLocation::Single(record) | ElementLocation::Block(record)) =
             self.locate(key)?
         else {
@@ -266,11 +267,11 @@ impl<'b> ElementBlockReader<'b> {
         };
         let (exists, is_within) = self.content_for_cache(&record, key, |_, value| {
             if !record.is_block() {
-                take(value);
+                on_value(value);
                 return Ok((true, true));
             }
             let block = parse(value)?;
-            let found = block.search(suffix(key)).map(|at| take(block.get(at).value));
+            let found = block.search(suffix(key)).map(|at| on_value(block.get(at).value));
             Ok((found.is_ok(), found != Err(block.element_count())))
         })?;
         if is_within && matches!(record, Record::Stored(_)) {

@@ -46,8 +46,9 @@ impl BookkeepingBatch {
         })
     }
 
-    /// Blocks until the batch is committed. If a client wrote concurrently or the leader changed,
-    /// the batch is conservatively treated as a data change.
+    /// Blocks until the batch is committed. A bookkeeping batch normally does not count as a change
+    /// to the data. If a client wrote concurrently or the leader changed, it is counted as one to
+    /// be safe.
     pub fn commit(self, data: &Data) -> CommandResult {
         data.await_commit(self.batch)?;
         let Some(before) = self.before.filter(|_| !data.is_sharded()) else { return Ok(()) };

@@ -20,7 +20,7 @@ pub struct CallerState<'c> {
     /// The client's ID, if it uses client-side caching and has opted out of invalidations for its
     /// own writes.
     pub author: Option<&'c ClientId>,
-    /// The lists of field names from `HIMPORT PREPARE`.
+    /// The lists of field names that the client has defined with `HIMPORT PREPARE`.
     pub fieldsets: &'c mut Fieldsets,
 }
 
@@ -39,7 +39,7 @@ pub struct ClientFlags {
     is_at_forward_port: AtomicBool,
     /// Whether the client's requests are forwarded to this node by another node.
     is_forwarded: AtomicBool,
-    /// The shards that another node has asked this node to cover in a cluster-wide command.
+    /// The shards for which this node runs a cluster-wide command on behalf of another node.
     part: OnceLock<Box<KeyScope>>,
 }
 
@@ -78,8 +78,9 @@ impl ClientFlags {
         }
     }
 
-    /// Returns whether a client that [expects all shards](ClientFlags::expects_single_server_view) might
-    /// actually be cluster-aware, in which case it would query every node and combine the replies.
+    /// Returns whether a client that appears to [treat the cluster as a single
+    /// server](ClientFlags::expects_single_server_view) might actually be cluster-aware. Such a
+    /// client would query every node and combine the replies itself.
     pub fn may_be_cluster_aware(&self) -> bool {
         self.has_sent_cluster_command.load(Ordering::Relaxed) && !self.is_forward_port_client()
     }

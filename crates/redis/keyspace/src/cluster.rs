@@ -43,8 +43,9 @@ pub trait Cluster: Send + Sync {
     /// have enough free disk space.
     fn is_short_of_space(&self, shard: ShardId) -> bool;
 
-    /// Tries to stop this node from applying log entries of `shard`. Returns `None` if it has no
-    /// replica of the shard, or if the records are being changed.
+    /// Tries to lock the records of `shard`, which keeps this node from applying the shard's log
+    /// entries. Returns `None` if the node has no replica of the shard, or if the records are
+    /// currently being modified.
     fn try_lock_records(&self, shard: ShardId) -> Option<RecordsLock>;
 
     /// Returns how long a thread waits for a commit after its shard has lost the lease.

@@ -58,7 +58,7 @@ pub struct Data {
     /// The change stream, or `None` if the store has no keyspace for it.
     changes: Option<Arc<ChangeStream>>,
     is_sharded: bool,
-    /// The latest range of sequence numbers without changes to client data. See
+    /// The most recent range of sequence numbers in which no write changed client data. See
     /// [`latest_bookkeeping_range`](crate::bookkeeping::latest_bookkeeping_range).
     pub(crate) unchanged: Mutex<Range<u64>>,
     /// Number of times a medium-sized record was copied because its key was renamed or given a new
@@ -169,8 +169,9 @@ impl Data {
         self.write_queues.observers().enabled_events()
     }
 
-    /// Publishes a `keymiss` event, or drops it if the workers are congested. Reads are not subject
-    /// to backpressure, and a single read can miss many keys.
+    /// Publishes a `keymiss` event, or drops it if the workers are congested. Events could
+    /// otherwise pile up, because reads are not subject to backpressure and a single read can miss
+    /// many keys.
     #[cold]
     pub(crate) fn publish_key_miss(&self, database: Database, key: &[u8]) {
         if !self.host.is_congested() {
@@ -216,8 +217,8 @@ impl Data {
         Reply::new(out, protocol).with_budget(self.memory.budget(self.clients_memory(to)))
     }
 
-    /// Starts measuring the memory that a command allocates in addition to its reply. All clients
-    /// share the limit.
+    /// Starts measuring the memory that a command allocates in addition to its reply. This memory
+    /// counts against a limit that all clients share.
     #[inline]
     pub fn start_memory_meter(&self, sender: RequestOrigin) -> MemoryMeter<'_> {
         self.memory.start_meter(self.clients_memory(sender))
@@ -267,8 +268,8 @@ impl Data {
         self.host.wake_workers();
     }
 
-    /// Marks a queue as busy while the caller has all of its keys locked. Until the lock is
-    /// released, commands that need it fail instead of waiting.
+    /// Marks a write queue as busy. The caller must hold the lock on all of the queue's keys. Until
+    /// that lock is released, commands that need the lock fail instead of waiting.
     pub fn mark_queue_busy(&self, queue_id: QueueId) {
         self.write_queues.get(queue_id).lock().locks().mark_held_by_busy_script();
         self.notify_lock_waiters();

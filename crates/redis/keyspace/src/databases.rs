@@ -68,8 +68,8 @@ impl Databases {
         // now.
         let opened = staged_with_keys(store).map(|it| it.unstaged().0 + 1).fold(count, u16::max);
         let keyspaces = match open_all(store, opened) {
-            // An application has created its own keyspaces in this store. A standalone server can
-            // use whichever numbers are free.
+            // The usual keyspace numbers are unavailable, because an application has created its
+            // own keyspaces in this store. A standalone server can use any free numbers instead.
             Err(aryavarth::Error::TooManyKeyspaces { .. }) => (0..opened)
                 .map(|number| store.keyspace(&Database(number).keyspace_name(), Keyspace::hashed()))
                 .collect::<aryavarth::Result<_>>()?,

@@ -12,13 +12,13 @@ use aryavarth_write_path::BatchError;
 /// The reason why a request must be rolled back and run again from the start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestartReason {
-    /// The request needs records that are not in memory, which another thread will fetch.
+    /// The request needs records that are not in memory. Another thread will read them from disk.
     Records,
-    /// The request must block on disk reads, because it reads too many records to restart after a
-    /// cache miss.
+    /// The request must use blocking disk reads. It reads so many records that restarting it after
+    /// each cache miss is not practical.
     BlockingReads,
-    /// The request reads several records on a follower, so it needs the lock that pauses the
-    /// application of log entries.
+    /// The request reads several records on a follower, so it needs the lock that prevents log
+    /// entries from being applied between those reads.
     RecordsLock,
     /// The request is slow or must block, so it needs a thread that serves no other client.
     OtherThread,
@@ -264,7 +264,8 @@ pub const WRONG_LENGTH: CommandError =
 pub const IN_TRANSACTION: CommandError =
     CommandError::text("ERR Command not allowed inside a transaction");
 
-/// The error for `i64::MIN` in an argument whose sign selects a mode.
+/// The error for passing `i64::MIN` as an argument whose sign selects the command's mode. That
+/// value cannot be negated.
 pub const BEYOND_RANGE: CommandError = CommandError::text(
     "ERR value is out of range, value must between -9223372036854775807 and 9223372036854775807",
 );

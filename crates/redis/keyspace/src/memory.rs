@@ -20,8 +20,8 @@ const UNCHARGED_BYTES: usize = 1 << 20;
 /// Clients may use `1 / DEFAULT_PART` of the usable memory until the server has computed its memory
 /// budget.
 const DEFAULT_PART: u64 = 4;
-/// A cache evicts keys to make room for its clients only if they need at most `1 / DEMAND_PART` of
-/// the memory.
+/// A server that is used as a cache evicts keys to make room for client buffers, but only if the
+/// buffers need at most `1 / DEMAND_PART` of the memory.
 const DEMAND_PART: u64 = 6;
 
 /// The total memory of all clients' buffers, as last updated by their workers.
@@ -39,44 +39,47 @@ pub struct ClientMemory {
 }
 
 impl ClientMemory {
-    /// Creates the client memory accounting for a process that can use `usable` bytes.
-    pub fn new(usable: u64) -> ClientMemory {
-        let default_limit = usize::try_from(usable / DEFAULT_PART).unwrap_or(usize::MAX);
+    /// Creates the client memory accounting for a process that can use `usable_bytes` bytes.
+    pub fn new(usable_bytes: u64) -> ClientMemory {
+        let default_limit = usize::try_from(usable_bytes / DEFAULT_PART).unwrap_or(usize::MAX);
         ClientMemory {
             total: AtomicUsize::new(0),
             peak: AtomicUsize::new(0),
             default_limit: default_limit.into(),
             demand: AtomicUsize::new(0),
-            usable,
+            usable: usable_bytes,
         }
     }
 
-    /// Sets the bytes that all clients may use unless `maxmemory-clients` is set.
+    /// Sets the total memory that clients may use, in bytes. This default applies only if
+    /// `maxmemory-clients` is not set.
     pub fn set_default_limit(&self, bytes: u64) {
         self.default_limit.store(usize::try_from(bytes).unwrap_or(usize::MAX), Ordering::Relaxed);
     }
 
-    /// Returns the highest total that clients have asked for since the last call, in bytes. This
-    /// includes refused commands, unless they are too large to make room for.
+    /// Returns the peak amount of memory that all clients together have requested since the last
+    /// call, in bytes. This includes the requests of rejected commands, unless they were so large
+    /// that the server could not make room for them.
     pub fn take_peak_requested_bytes(&self) -> u64 {
         self.demand.swap(0, Ordering::Relaxed) as u64
     }
 
-    /// Requests `bytes` of client memory for one request, whose `buffer` may already be counted in
-    /// the total. Returns `true` if the memory is not available now but the server may be able to
-    /// free enough.
-    pub(crate) fn request_memory(&self, buffer: usize, bytes: usize) -> bool {
-        let total = self.total_bytes().max(buffer).saturating_add(bytes);
+    /// Records that a request needs `bytes` of client memory. `buffer_bytes` is the size of the
+    /// request's buffer, which may already be included in the total usage. Returns `true` if the
+    /// memory is not available now but the server may be able to free enough.
+    pub(crate) fn request_memory(&self, buffer_bytes: usize, bytes: usize) -> bool {
+        let total = self.total_bytes().max(buffer_bytes).saturating_add(bytes);
         self.record_demand(total);
         total > self.default_limit.load(Ordering::Relaxed)
             && total as u64 <= self.usable / DEMAND_PART
     }
 
-    /// Records that clients need `total` bytes.
-    pub fn record_demand(&self, total: usize) {
-        if total > self.demand.load(Ordering::Relaxed) && total as u64 <= self.usable / DEMAND_PART
+    /// Records that the clients together need `total_bytes` bytes of memory.
+    pub fn record_demand(&self, total_bytes: usize) {
+        if total_bytes > self.demand.load(Ordering::Relaxed)
+            && total_bytes as u64 <= self.usable / DEMAND_PART
         {
-            self.demand.fetch_max(total, Ordering::Relaxed);
+            self.demand.fetch_max(total_bytes, Ordering::Relaxed);
         }
     }
 
@@ -91,8 +94,8 @@ impl ClientMemory {
         input_memory_limit(self.usable)
     }
 
-    /// Returns the shared budget to which replies are charged. `limit` is the value of
-    /// `maxmemory-clients`.
+    /// Returns the memory budget that the replies to all clients count against. `limit` is the
+    /// value of `maxmemory-clients`.
     pub fn budget(&self, limit: Option<usize>) -> BufferBudget<'_> {
         let limit = limit.unwrap_or_else(|| self.default_limit.load(Ordering::Relaxed));
         BufferBudget { used: &self.total, limit }
@@ -125,15 +128,17 @@ impl ClientMemory {
         }
     }
 
-    /// Updates the total for a client whose memory has changed.
-    pub fn update_usage(&self, before: usize, now: usize) {
-        if now >= before {
-            let total = self.total.fetch_add(now - before, Ordering::Relaxed) + (now - before);
+    /// Updates the total memory usage of all clients after one client's usage has changed from
+    /// `old_bytes` to `new_bytes` bytes.
+    pub fn update_usage(&self, old_bytes: usize, new_bytes: usize) {
+        if new_bytes >= old_bytes {
+            let total = self.total.fetch_add(new_bytes - old_bytes, Ordering::Relaxed)
+                + (new_bytes - old_bytes);
             if total > self.peak.load(Ordering::Relaxed) {
                 self.peak.fetch_max(total, Ordering::Relaxed);
             }
         } else {
-            self.total.fetch_sub(before - now, Ordering::Relaxed);
+            self.total.fetch_sub(old_bytes - new_bytes, Ordering::Relaxed);
         }
     }
 
@@ -215,9 +220,9 @@ impl MemoryCharge<'_> {
     }
 
     /// Releases everything charged since [`charged_bytes`](MemoryCharge::charged_bytes) returned
-    /// `kept`.
-    pub fn shrink_to(&mut self, kept: usize) {
-        let freed = self.taken.saturating_sub(kept);
+    /// `bytes_to_keep`.
+    pub fn shrink_to(&mut self, bytes_to_keep: usize) {
+        let freed = self.taken.saturating_sub(bytes_to_keep);
         self.budget.used.fetch_sub(freed, Ordering::Relaxed);
         self.taken -= freed;
     }
@@ -244,7 +249,8 @@ impl Drop for MemoryCharge<'_> {
 pub struct MemoryMeter<'m> {
     charge: MemoryCharge<'m>,
     meter: HeapMeter,
-    /// The highest usage in bytes that has been approved so far, whether charged or free.
+    /// The highest memory usage that has been approved so far, in bytes. This includes any memory
+    /// that was allowed without being charged to the budget.
     covered: usize,
 }
 
@@ -283,7 +289,7 @@ impl MemoryMeter<'_> {
         result
     }
 
-    /// Raises the command's free allowance by `bytes`.
+    /// Lets the command allocate `bytes` more memory before it has to draw from the shared budget.
     pub fn raise_allowance(&mut self, bytes: usize) {
         self.charge.left += bytes;
     }
@@ -317,8 +323,8 @@ impl MemoryMeter<'_> {
 }
 
 /// Returns the memory limit in bytes for one value, command or transaction read from a file or a
-/// replication source. Such input is exempt from client limits. This limit leaves room for at least
-/// two more copies of it.
-pub fn input_memory_limit(usable: u64) -> u64 {
-    usable / 3
+/// replication source. Client memory limits do not apply to such input. The result is low enough to
+/// leave room for at least two more copies of the input.
+pub fn input_memory_limit(usable_bytes: u64) -> u64 {
+    usable_bytes / 3
 }

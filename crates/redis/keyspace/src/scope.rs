@@ -23,7 +23,8 @@ use crate::Data;
 use crate::cluster::Cluster;
 use crate::error::CommandError;
 
-/// The error returned when a client would otherwise mistake one node's keys for the whole keyspace.
+/// The error returned when a transaction or script runs a command that covers all shards. Without
+/// it, the client would mistake one node's keys for the whole keyspace.
 pub const NEEDS_ALL_SHARDS: CommandError = CommandError::limit(
     "ERR this command covers all shards, and a transaction or a script only one: send it by itself",
 );
@@ -43,8 +44,8 @@ pub(crate) fn routing_key_for_pattern(pattern: &[u8]) -> Option<&[u8]> {
 pub enum ReadPreference {
     #[default]
     Leader,
-    /// The replica on the client's own node, selected by `replica-reads = "local"` rather than by
-    /// the client.
+    /// Read from the replica on the node that the client is connected to. This preference comes
+    /// from the setting `replica-reads = "local"`, and is not requested by the client.
     Local,
     /// Any replica that is fresh enough.
     Replicas {
@@ -91,8 +92,8 @@ impl KeyScope {
         }
     }
 
-    pub fn from_shards(map: ShardMap, choose: impl Fn(ShardId) -> bool) -> KeyScope {
-        KeyScope::Shards(ShardSubset::of(map, choose))
+    pub fn from_shards(map: ShardMap, is_included: impl Fn(ShardId) -> bool) -> KeyScope {
+        KeyScope::Shards(ShardSubset::of(map, is_included))
     }
 
     /// Returns the scope of the shards that this node leads and may therefore write to.
@@ -116,7 +117,8 @@ impl KeyScope {
 
     fn by(data: &Data, choose: impl Fn(&dyn Cluster, ShardId) -> bool) -> KeyScope {
         let Some(cluster) = data.cluster() else { return KeyScope::All };
-        // Until the shard map is known, this node holds no shards, so any map will do.
+        // Until the shard map is known, this node holds no shards, so it does not matter which map
+        // is used.
         let map = cluster.shard_map().unwrap_or(Sharding::DEFAULT.initial_map());
         KeyScope::Shards(ShardSubset::of(map, |shard| choose(cluster, shard)))
     }

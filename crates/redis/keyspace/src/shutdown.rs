@@ -30,10 +30,10 @@ impl Shutdown {
         self.changed.wait_while(&mut self.is_requested.lock(), |is_requested| !*is_requested);
     }
 
-    /// Waits up to `span` for a shutdown request, and returns whether one was made.
-    pub fn wait_timeout(&self, span: Duration) -> bool {
+    /// Waits up to `timeout` for a shutdown request, and returns whether one was made.
+    pub fn wait_timeout(&self, timeout: Duration) -> bool {
         let mut is_requested = self.is_requested.lock();
-        self.changed.wait_while_for(&mut is_requested, |is_requested| !*is_requested, span);
+        self.changed.wait_while_for(&mut is_requested, |is_requested| !*is_requested, timeout);
         *is_requested
     }
 
@@ -43,9 +43,9 @@ impl Shutdown {
         self.changed.notify_all();
     }
 
-    /// Waits up to `span` for the server to start closing connections.
-    pub fn await_closing(&self, span: Duration) {
-        self.changed.wait_while_for(&mut self.is_requested.lock(), |_| !self.is_closing(), span);
+    /// Waits up to `timeout` for the server to start closing connections.
+    pub fn await_closing(&self, timeout: Duration) {
+        self.changed.wait_while_for(&mut self.is_requested.lock(), |_| !self.is_closing(), timeout);
     }
 
     /// Returns whether connections are being closed, in which case long reads and scripts must

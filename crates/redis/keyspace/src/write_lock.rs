@@ -11,15 +11,16 @@ use crate::Data;
 use crate::cluster::{Cluster, RecordsLock};
 use crate::error::{CommandError, LEADERSHIP_LOST};
 
-/// How long to pause after releasing a lock, so that waiting commands can run before their keys are
-/// locked again.
+/// How long to pause after releasing a write lock, so that waiting commands can run before their
+/// keys are locked again.
 const PAUSE: Duration = Duration::from_millis(2);
 
 /// Minimum size in bytes of a batch that is slow to propose. The log takes at least 10 ms for such
 /// a batch, so workers are told to avoid its queue in the meantime.
 const LONG_BATCH: u64 = 8 << 20;
 
-/// Number of attempts to lock the records of a shard, and the delay between them.
+/// Maximum number of attempts to lock the records of a shard. `LOCK_INTERVAL` is the delay between
+/// attempts.
 const LOCK_ATTEMPTS: u32 = 1000;
 const LOCK_INTERVAL: Duration = Duration::from_micros(200);
 
@@ -54,8 +55,8 @@ impl WriteLock<'_> {
         }
         let earlier = queues().filter_map(|queue| {
             let mut state = queue.lock_when(|state| state.locks().try_grant(&lock.locked));
-            // A failure can be ignored, because the lock holder has not read any of the rejected
-            // writes yet.
+            // Ignore a failed flush. The holder of this lock has not read anything yet, so it
+            // cannot depend on the writes that were rejected.
             let _ = state.flush_for_large_command();
             state.newest_uncommitted_batch()
         });
@@ -63,8 +64,9 @@ impl WriteLock<'_> {
         Ok(lock)
     }
 
-    /// Locks a queue and calls `propose`, which proposes a batch of `bytes`. During a large
-    /// proposal, workers postpone requests for this queue and serve others.
+    /// Locks a write queue and calls `propose`, which proposes a batch of `bytes` bytes. While a
+    /// large batch is being proposed, workers postpone their requests for this queue and serve
+    /// other requests instead.
     pub fn with_queue_for_proposal<R>(
         &self,
         queue_id: QueueId,
@@ -81,7 +83,8 @@ impl WriteLock<'_> {
         proposed
     }
 
-    /// Narrows the lock to the collections in `ids`, so that the sweep may remove any others.
+    /// Narrows the lock to the collections in `ids`, so that it no longer keeps the background
+    /// sweep from removing other collections.
     pub fn restrict_to_collections(&self, queue_id: QueueId, ids: Vec<CollectionId>) {
         self.data.lock_queue(queue_id).locks().set_locked_collections(&self.locked, ids);
     }

@@ -78,15 +78,15 @@ const ALLOWED: [Allowed; 6] = [
 ];
 
 /// Removes everything that is not on the allowlist from a new interpreter's globals, and installs
-/// the guards. `shared` must outlive all script execution.
-pub(crate) fn restrict_globals(lua: &Lua, shared: &Rc<ScriptState>) -> mlua::Result<()> {
+/// the guards. `script_state` must outlive all script execution.
+pub(crate) fn restrict_globals(lua: &Lua, script_state: &Rc<ScriptState>) -> mlua::Result<()> {
     for Allowed { library, unchanged, guarded } in ALLOWED {
         // Modify each library table in place, because the string metatable and the registry refer
         // to these tables.
         let table: Table = lua.globals().raw_get(library)?;
         for (name, value) in table.pairs().collect::<mlua::Result<Vec<(String, Value)>>>()? {
             if let Some((_, guard)) = guarded.iter().find(|(known, _)| *known == name) {
-                table.raw_set(name, guards::wrap_with_guard(lua, value, *guard, shared)?)?;
+                table.raw_set(name, guards::wrap_with_guard(lua, value, *guard, script_state)?)?;
             } else if !unchanged.split(' ').any(|known| known == name) {
                 table.raw_set(name, Value::Nil)?;
             }

@@ -136,7 +136,7 @@ unsafe fn run_command(state: *mut lua_State) -> bool {
         }
         // Bypass the `RefCell`, because a Lua error would leak the borrow guard. This is sound
         // because only functions called by scripts write to the buffer, and no script runs while
-        // Lua copies it.
+        // Lua copies the buffer.
         let reply: &[u8] = &*shared.reply.as_ptr();
         push_reply(state, reply, protocol);
         reply.first() == Some(&b'-')

@@ -128,8 +128,8 @@ unsafe fn push_next(state: *mut lua_State, rest: &mut &[u8], protocol: Protocol)
     }
 }
 
-/// Pushes the error table for a failed command, marked to show that the command has already counted
-/// the error in the statistics.
+/// Pushes the error table for a failed command. The table includes a flag indicating that the error
+/// has already been counted in the statistics.
 ///
 /// # Safety
 /// The requirements of [`push_reply`] apply.

@@ -43,10 +43,10 @@ const BYTES_COMPARED_PER_STEP: usize = 4;
 const COMPILE_COST_FACTOR: usize = 16;
 /// Maximum number of values that a C function can return to Lua.
 const MAX_RESULTS: i64 = 8000;
-/// Maximum length of a list that is sorted without charging for each comparison.
+/// Lists up to this length are sorted without charging each comparison to the script's work budget.
 const MAX_UNCHARGED_SORT_LEN: usize = 1000;
-/// Number of holes that a list may always contain when `table.insert` or `table.remove` shifts its
-/// elements.
+/// Number of holes in a list that are always tolerated when `table.insert` or `table.remove` shifts
+/// the list's elements.
 const MOVED_GAPS: usize = 1 << 20;
 /// Size of one element of a Lua list, in bytes.
 const ELEMENT_SIZE: usize = 16;
@@ -142,8 +142,8 @@ pub(crate) unsafe fn charge_steps(state: *mut lua_State, upvalue: c_int, steps: 
     }
 }
 
-/// Charges a call made from C as one Lua instruction, because, like an instruction, it may read an
-/// entire string or table.
+/// Charges the script for a function call that is made from C. The call counts as one Lua
+/// instruction, because both can read an entire string or table.
 ///
 /// # Safety
 /// Must be called from a guard, and the requirements of [`charge_steps`] apply.
@@ -254,8 +254,8 @@ unsafe fn enter(state: *mut lua_State, index: c_int, upvalue: c_int) {
     }
 }
 
-/// Guard for `coroutine.wrap`, which also guards the function that it returns. Unlike
-/// `coroutine.resume`, that function does not catch errors.
+/// The protective wrapper for `coroutine.wrap`. It also wraps the function that `coroutine.wrap`
+/// returns. Unlike `coroutine.resume`, that function does not catch errors.
 pub(crate) unsafe extern "C-unwind" fn guarded_coroutine_wrap(state: *mut lua_State) -> c_int {
     // SAFETY: Lua calls this guard with the upvalues set by `wrap_with_guard`, and no local needs
     // dropping. The original function pushes a closure whose only upvalue is the coroutine.
@@ -313,8 +313,8 @@ pub(crate) unsafe extern "C-unwind" fn guarded_unpack(state: *mut lua_State) -> 
     }
 }
 
-/// Guard for functions whose running time is proportional to the length of the string that they
-/// return.
+/// Wraps a Lua function whose running time is proportional to the length of the string that it
+/// returns, and charges the script for that length.
 pub(crate) unsafe extern "C-unwind" fn charge_by_result_length(state: *mut lua_State) -> c_int {
     // SAFETY: Lua calls this guard with the upvalues set by `wrap_with_guard`, and no local needs
     // dropping. The original function always pushes a result.
@@ -375,7 +375,8 @@ pub(crate) unsafe extern "C-unwind" fn guarded_rawset(state: *mut lua_State) -> 
 /// # Safety
 /// The requirements of [`script_state_from_upvalue`] apply, and the stack must have a free slot.
 unsafe fn record_raw_write(state: *mut lua_State) {
-    // SAFETY: the caller guarantees the `SHARED` upvalue and a free stack slot for the metatable.
+    // SAFETY: the caller guarantees that the `SHARED` upvalue exists and that the stack has a free
+    // slot for the metatable.
     unsafe {
         if ffi::lua_getmetatable(state, 1) != 0 {
             ffi::lua_settop(state, -2);
@@ -403,8 +404,8 @@ pub(crate) unsafe extern "C-unwind" fn guarded_table_insert(state: *mut lua_Stat
     }
 }
 
-/// Guard for `table.remove(list, [position])`, which charges for shifting the elements after
-/// `position`.
+/// Guard for `table.remove(list, [position])`. It charges the script for the work of shifting the
+/// elements after `position`.
 pub(crate) unsafe extern "C-unwind" fn guarded_table_remove(state: *mut lua_State) -> c_int {
     // SAFETY: Lua calls this guard with the upvalues set by `wrap_with_guard`, and no local needs
     // dropping if a Lua error is raised.
@@ -425,11 +426,12 @@ pub(crate) unsafe extern "C-unwind" fn guarded_table_remove(state: *mut lua_Stat
 /// # Safety
 /// The requirements of [`charge_steps`] apply, and the first argument must be a table.
 unsafe fn count_moved(state: *mut lua_State, position: i64) {
-    // SAFETY: the caller is a guard, and has checked that the first argument is a table.
+    // SAFETY: the caller is one of this module's guard functions, and has checked that the first
+    // argument is a table.
     unsafe {
         let moved = usize::try_from(ffi::lua_objlen(state, 1) as i64 - position).unwrap_or(0);
         // Reject very sparse lists. A table with just the 31 keys 1, 2, 4, … has a length of a
-        // billion, and the shift cannot be interrupted.
+        // billion, and shifting that many elements cannot be interrupted.
         if moved
             > MOVED_GAPS
                 + script_state_from_upvalue(state, SHARED).memory.used_bytes() / ELEMENT_SIZE
@@ -453,7 +455,8 @@ pub(crate) unsafe extern "C-unwind" fn guarded_foreach(state: *mut lua_State) ->
     }
 }
 
-/// Wraps the callback in the second argument in [`counted`], so that each call is charged.
+/// Replaces the second argument, a callback, with a [`counted`] wrapper, so that each call to the
+/// callback is charged to the script.
 ///
 /// # Safety
 /// Must be called from a guard, and the requirements of [`charge_steps`] apply.
@@ -466,8 +469,9 @@ unsafe fn count_callback(state: *mut lua_State) {
     }
 }
 
-/// Guard for `table.sort(list, [comparator])`, which takes quadratic time on some inputs.
-/// Comparisons are charged here unless the comparator is written in Lua.
+/// Guard for `table.sort(list, [comparator])`, which takes quadratic time on some inputs. This
+/// guard charges the comparisons to the script's step count, unless the comparator is a Lua
+/// function.
 pub(crate) unsafe extern "C-unwind" fn guarded_sort(state: *mut lua_State) -> c_int {
     // SAFETY: Lua calls this guard with the upvalues set by `wrap_with_guard`, and no local needs
     // dropping if a Lua error is raised.
@@ -484,8 +488,8 @@ pub(crate) unsafe extern "C-unwind" fn guarded_sort(state: *mut lua_State) -> c_
     }
 }
 
-/// Charges for one callback, then calls the C function in the first upvalue. If that upvalue is
-/// `nil`, compares the arguments with `<`.
+/// Charges one callback to the script's step count, then calls the C function in the first upvalue.
+/// If that upvalue is `nil`, compares the arguments with `<` instead.
 unsafe extern "C-unwind" fn counted(state: *mut lua_State) -> c_int {
     // SAFETY: Lua calls this with two arguments and the upvalues set by `count_callback`, and no
     // local needs dropping.

@@ -51,8 +51,8 @@ const REFERENCES: usize = 7500;
 /// previous one. With the default of 200, garbage could exhaust the limit before being collected.
 const COLLECT_AT: c_int = 130;
 /// Size in bytes of a ballast allocation that is never touched, but makes garbage collection less
-/// frequent. Without it, Lua would collect every hundred scripts, visiting every Lua function each
-/// time.
+/// frequent. Without it, Lua would run a collection after every hundred scripts, and each
+/// collection visits all Lua functions.
 const BALLAST: usize = 2 << 20;
 
 /// The reason why a script failed to return a value.
@@ -112,12 +112,12 @@ impl Drop for Interpreter {
 }
 
 impl Interpreter {
-    /// Creates an interpreter that uses at most `memory` bytes.
+    /// Creates an interpreter that uses at most `memory_limit` bytes.
     ///
     /// # Errors
     /// Fails if there is not enough memory to initialize it.
-    pub fn new(memory: usize) -> Result<Interpreter, String> {
-        Interpreter::create(memory).map_err(|error| error.to_string())
+    pub fn new(memory_limit: usize) -> Result<Interpreter, String> {
+        Interpreter::create(memory_limit).map_err(|error| error.to_string())
     }
 
     fn create(limit: usize) -> mlua::Result<Interpreter> {
@@ -307,8 +307,8 @@ impl Interpreter {
         // Free large buffers now, because this thread may not run another script for a long time.
         self.shared.free_buffers();
         if self.is_oversized() {
-            // Collect explicitly, because Lua does not collect garbage when an allocation hits the
-            // limit.
+            // Run the garbage collector explicitly, because Lua does not run it when an allocation
+            // hits the memory limit.
             let _ = self.lua.gc_collect();
             self.shared.memory.release_free_blocks();
         }

@@ -153,8 +153,8 @@ impl MemoryTracker {
         self.has_lacked.get()
     }
 
-    /// Returns whether usage is so close to the limit that garbage could exceed it before the next
-    /// collection is due.
+    /// Returns whether memory usage is so high that accumulating garbage could push it over the
+    /// limit before the next garbage collection is due.
     pub(crate) fn is_nearly_full(&self) -> bool {
         self.used.get() > self.limit - self.limit / MIN_GC_GROWTH_DIVISOR
     }
@@ -196,9 +196,10 @@ impl MemoryTracker {
         self.has_refused.get()
     }
 
-    /// Prepares for a script whose individual allocations are limited to `allowed` bytes.
-    pub(crate) fn begin_script(&self, allowed: usize) {
-        self.allowed.set(allowed);
+    /// Prepares for a script whose individual allocations are limited to `max_allocation_bytes`
+    /// bytes.
+    pub(crate) fn begin_script(&self, max_allocation_bytes: usize) {
+        self.allowed.set(max_allocation_bytes);
         self.has_lacked.set(false);
         self.collect_above.set(self.limit / 2);
         self.stack_start.set(stack_address());
@@ -237,8 +238,8 @@ impl MemoryTracker {
         }
     }
 
-    /// Returns the number of instructions between checks, chosen so that they take at most a few
-    /// tens of milliseconds.
+    /// Returns the number of Lua instructions to run between checks of the script's limits. The
+    /// number is chosen so that the checks are at most a few tens of milliseconds apart.
     pub(crate) fn instructions_per_check(&self) -> usize {
         let longest = self.longest.get().max(1);
         (LARGE_ALLOCATION * CHECK_INTERVAL / longest).clamp(SHORTEST_INTERVAL, CHECK_INTERVAL)

@@ -6,10 +6,10 @@
 //!                 └── kind, value ────────┘   a value is returned, an error is raised
 //! ```
 //!
-//! An mlua function cannot raise a table as its error, which the `redis` functions must do. It also
-//! needs one reference per argument, and there are too few references for a long `unpack`. Each
-//! function is therefore wrapped in a C function that packs the arguments into a table and raises
-//! any error.
+//! The `redis` functions must raise tables as errors, which an mlua function cannot do. An mlua
+//! function also needs one reference per argument, and runs out of references if a script passes a
+//! long list with `unpack`. Each function is therefore wrapped in a C function that packs the
+//! arguments into a table and raises any error.
 //!
 //! # Invariants
 //! - No function returns an error to mlua. Doing so would hand the script a userdata with a
@@ -89,7 +89,8 @@ fn push_raise_or_return(state: *mut ffi::lua_State) {
     unsafe { ffi::lua_pushcclosure(state, raise_or_return, 1) }
 }
 
-/// Calls its first upvalue with the arguments in a table, and returns or raises the result.
+/// Packs the Lua arguments into a table and passes it to the function stored in the first upvalue.
+/// Then either returns that function's result or raises it as an error.
 #[expect(clippy::multiple_unsafe_ops_per_block, reason = "a function of C, line by line")]
 unsafe extern "C-unwind" fn raise_or_return(state: *mut ffi::lua_State) -> c_int {
     // SAFETY: Lua guarantees 20 free stack slots above the arguments, and no local needs dropping
@@ -141,8 +142,8 @@ unsafe extern "C-unwind" fn raise_or_return(state: *mut ffi::lua_State) -> c_int
 }
 
 /// Creates a "bad argument" error in the format of Lua's standard library.
-pub(crate) fn bad_argument_error(index: usize, function: &str, why: &str) -> NativeError {
-    NativeError::Message(format!("bad argument #{index} to '{function}' ({why})"))
+pub(crate) fn bad_argument_error(index: usize, function: &str, reason: &str) -> NativeError {
+    NativeError::Message(format!("bad argument #{index} to '{function}' ({reason})"))
 }
 
 /// Returns the Lua type name of `value`.
@@ -203,7 +204,7 @@ impl Arguments {
         &self,
         lua: &Lua,
         index: usize,
-        function: &str,
+        function_name: &str,
     ) -> Result<f64, NativeError> {
         let value = self.get(index)?;
         if let Some(number) = as_number(&value) {
@@ -213,7 +214,7 @@ impl Arguments {
             Value::String(_) => lua.coerce_number(value.clone())?,
             _ => None,
         };
-        converted.ok_or_else(|| self.unexpected(&value, index, function, "number"))
+        converted.ok_or_else(|| self.unexpected(&value, index, function_name, "number"))
     }
 
     /// Like [`number`](Arguments::number), but returns `default` if the argument is missing.

@@ -51,9 +51,13 @@ pub(crate) struct Matcher<'t> {
 
 impl<'t> Matcher<'t> {
     /// Creates a matcher. `pattern` must not contain a NUL byte.
-    pub(crate) fn new(text: &'t [u8], pattern: &'t [u8], shared: &'t ScriptState) -> Matcher<'t> {
+    pub(crate) fn new(
+        text: &'t [u8],
+        pattern: &'t [u8],
+        script_state: &'t ScriptState,
+    ) -> Matcher<'t> {
         let captures = [Capture { start: 0, length: CaptureLength::Open }; MAX_CAPTURES];
-        Matcher { text, pattern, shared, captures, level: 0, depth: 0 }
+        Matcher { text, pattern, shared: script_state, captures, level: 0, depth: 0 }
     }
 
     pub(crate) fn captures(&self) -> &[Capture] {

@@ -44,8 +44,8 @@ impl ScriptRng {
 }
 
 /// Installs `random` and `randomseed` in the `math` table.
-pub(crate) fn install(lua: &Lua, math: &Table, shared: &Rc<ScriptState>) -> mlua::Result<()> {
-    let state = Rc::clone(shared);
+pub(crate) fn install(lua: &Lua, math: &Table, script_state: &Rc<ScriptState>) -> mlua::Result<()> {
+    let state = Rc::clone(script_state);
     let random = native::wrap_native_function(lua, move |lua, arguments| {
         let fraction = state.host.with_host(|host| host.random().next()).unwrap_or_default();
         let bound = |index| arguments.number(lua, index, "random").map(f64::trunc);
@@ -59,7 +59,7 @@ pub(crate) fn install(lua: &Lua, math: &Table, shared: &Rc<ScriptState>) -> mlua
         }
         Ok(ReturnValues::One(Value::Number((fraction * (high - low + 1.0)).floor() + low)))
     })?;
-    let state = Rc::clone(shared);
+    let state = Rc::clone(script_state);
     let seed = native::wrap_native_function(lua, move |lua, arguments| {
         let seed = arguments.number(lua, 1, "randomseed")? as i64 as u32;
         state.host.with_host(|host| host.random().seed(seed));

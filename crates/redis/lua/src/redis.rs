@@ -30,16 +30,16 @@ const LEVELS: [(&str, LogLevel); 4] = [
 
 /// The error raised in a script after the host has stopped it.
 pub(crate) const STOPPED: &CStr = c"the script was stopped";
-/// Number of work steps between asking the host whether the script may continue. A step takes a few
-/// nanoseconds.
+/// The host is asked whether the script may continue each time this many work steps have been
+/// charged. A step takes a few nanoseconds.
 pub(crate) const WORK_INTERVAL: usize = 100_000;
 /// Steps charged for each element that Rust code reads or writes on behalf of a script.
 const STEPS_PER_ELEMENT: usize = 20;
-/// Bytes that are hashed in one step.
+/// Hashing this many bytes is charged as one step of work.
 const BYTES_HASHED_PER_STEP: usize = 4;
 /// Maximum length of a command, in bytes.
 const MAX_COMMAND: usize = 1 << 30;
-/// Capacity of the reply buffer that is retained for the next script, in bytes.
+/// Maximum capacity, in bytes, that the reply buffer keeps between scripts.
 const REPLY_KEPT: usize = 1 << 20;
 /// Maximum number of functions per library, because `mlua` can only hold references to a few
 /// thousand values.
@@ -86,7 +86,7 @@ pub(crate) struct ScriptState {
 }
 
 impl ScriptState {
-    pub(crate) fn new(memory: usize) -> ScriptState {
+    pub(crate) fn new(memory_limit: usize) -> ScriptState {
         ScriptState {
             host: HostSlot::default(),
             protocol: Cell::new(Protocol::Two),
@@ -98,7 +98,7 @@ impl ScriptState {
             reply: RefCell::default(),
             steps: Cell::new(0),
             instructions: Cell::new(0),
-            memory: MemoryTracker::new(memory),
+            memory: MemoryTracker::new(memory_limit),
             json: SharedOptions::new(),
         }
     }
@@ -156,7 +156,8 @@ impl ScriptState {
         self.is_stopped()
     }
 
-    /// Charges for executed Lua instructions, and returns whether the script must stop.
+    /// Charges executed Lua instructions to the script's work budget, and returns whether the
+    /// script must stop.
     pub(crate) fn charge_instructions(&self, instructions: usize) -> bool {
         let instructions = self.instructions.get() + instructions;
         if instructions >= CHECK_INTERVAL {
@@ -164,8 +165,8 @@ impl ScriptState {
             return self.poll_should_stop();
         }
         self.instructions.set(instructions);
-        // The hook fired early because individual instructions may be slow, so check the elapsed
-        // time.
+        // The instruction count for a full check has not been reached yet. The hook fires this
+        // early only when individual instructions may be slow, so check just the elapsed time.
         if !self.is_stopped()
             && self.with_host(|host| host.check_time()) == Some(ScriptControl::Stop)
         {
@@ -187,13 +188,13 @@ impl ScriptState {
         self.poll_should_stop()
     }
 
-    /// Checks the script's limits each time Rust code reads or writes a table element. `written` is
-    /// the number of output bytes so far.
+    /// Checks the script's limits each time Rust code reads or writes a table element.
+    /// `written_bytes` is the number of output bytes so far.
     ///
     /// Lua's own limits do not cover this work. For example, a table that contains itself uses
     /// little memory, but serializing it never ends.
-    pub(crate) fn charge_element(&self, written: usize) -> Result<(), LimitExceeded> {
-        self.charge_output(written, 0)
+    pub(crate) fn charge_element(&self, written_bytes: usize) -> Result<(), LimitExceeded> {
+        self.charge_output(written_bytes, 0)
     }
 
     /// Collects garbage if a collection is due.
@@ -208,14 +209,18 @@ impl ScriptState {
         }
     }
 
-    /// Like [`charge_element`](ScriptState::charge_element), for an element that adds `more` bytes
-    /// to the output.
-    pub(crate) fn charge_output(&self, written: usize, more: usize) -> Result<(), LimitExceeded> {
-        let length = written.saturating_add(more);
+    /// Like [`charge_element`](ScriptState::charge_element), for an element that adds
+    /// `additional_bytes` bytes to the output.
+    pub(crate) fn charge_output(
+        &self,
+        written: usize,
+        additional_bytes: usize,
+    ) -> Result<(), LimitExceeded> {
+        let length = written.saturating_add(additional_bytes);
         if self.memory.exceeds_allocation_limit(length) {
             self.stop();
         }
-        if self.charge_work(STEPS_PER_ELEMENT + more / BYTES_COPIED_PER_STEP) {
+        if self.charge_work(STEPS_PER_ELEMENT + additional_bytes / BYTES_COPIED_PER_STEP) {
             return Err(LimitExceeded("the script was stopped"));
         }
         // Check the memory limit explicitly, because the allocator never rejects small blocks.

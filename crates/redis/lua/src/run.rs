@@ -78,9 +78,13 @@ pub(crate) struct Runner {
 }
 
 impl Runner {
-    /// Creates a runner that uses `visible` as the scripts' globals and `handler` as their error
-    /// handler. Must not be called from inside a Lua function.
-    pub(crate) fn new(lua: &Lua, visible: &Table, handler: &Function) -> mlua::Result<Runner> {
+    /// Creates a runner that uses `globals` as the scripts' globals and `error_handler` as their
+    /// error handler. Must not be called from inside a Lua function.
+    pub(crate) fn new(
+        lua: &Lua,
+        globals: &Table,
+        error_handler: &Function,
+    ) -> mlua::Result<Runner> {
         let mut main = ptr::null_mut();
         let push = |state: *mut lua_State| {
             main = state;
@@ -88,7 +92,8 @@ impl Runner {
             unsafe { ffi::lua_pushcclosure(state, enter, 4) }
         };
         // SAFETY: `push` takes all arguments from the stack, and leaves one result.
-        let enter: Function = unsafe { lua.exec_raw((visible, handler, "KEYS", "ARGV"), push)? };
+        let enter: Function =
+            unsafe { lua.exec_raw((globals, error_handler, "KEYS", "ARGV"), push)? };
         let enter = lua.create_registry_value(enter)?;
         Ok(Runner { state: main, enter, error: lua.create_registry_value(true)? })
     }

@@ -27,8 +27,8 @@ use crate::native::{self, NativeError, ReturnValues};
 /// - `collectgarbage` cannot stop the collector.
 ///
 /// Lua copies a chunk's name up to the first NUL byte, but does not keep that copy alive while
-/// parsing (CVE-2025-49844). The name is therefore truncated beforehand, so that the argument of
-/// `loadstring` keeps it alive.
+/// parsing (CVE-2025-49844). The name is therefore truncated at that byte beforehand. The copy is
+/// then the same string as the argument of `loadstring`, which keeps it alive.
 const REPLACEMENTS: &str = r#"
 local pcall, loadstring, collectgarbage, type = pcall, loadstring, collectgarbage, type
 local byte, find, sub, concat = string.byte, string.find, string.sub, table.concat
@@ -170,7 +170,8 @@ impl Sandbox {
         &self.functions
     }
 
-    /// Returns the table behind the scripts' globals, in which `KEYS` and `ARGV` are set.
+    /// Returns the underlying table that holds the global variables visible to scripts. `KEYS` and
+    /// `ARGV` are set in this table.
     pub(crate) fn visible_globals(&self) -> &Table {
         &self.visible
     }

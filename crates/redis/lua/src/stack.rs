@@ -3,8 +3,8 @@
 //!
 //! # Invariants
 //! - A Lua error jumps over the frames that use a [`Stack`] without running destructors. Those
-//!   frames must not own a value that needs dropping while they call it, and write their output to
-//!   the shared [buffer](Stack::enter) instead.
+//!   frames must not own a value that needs dropping while they call its methods. They write their
+//!   output to the shared [buffer](Stack::enter) instead.
 
 #![expect(clippy::multiple_unsafe_ops_per_block, reason = "functions of C, line by line")]
 
@@ -78,8 +78,8 @@ impl<'s> Stack<'s> {
     /// only once, uphold this module's invariant, and [reserve](Stack::reserve_slots) slots for any
     /// additional results.
     pub unsafe fn enter(state: *mut lua_State) -> (Stack<'s>, &'s mut Vec<u8>) {
-        // SAFETY: the caller enters only once, so this is the only reference to the buffer. The
-        // `RefCell` is bypassed because a Lua error would leak its guard.
+        // SAFETY: the caller calls `enter` only once, so this is the only reference to the buffer.
+        // The `RefCell` is bypassed because a Lua error would leak its guard.
         unsafe {
             let shared = memory::script_state(state);
             let buffer = &mut *shared.reply.as_ptr();
@@ -131,8 +131,9 @@ impl<'s> Stack<'s> {
     }
 
     /// Like [`ScriptState::charge_output`], but raises a Lua error if a limit is exceeded.
-    pub fn charge_output(self, written: usize, more: usize) {
-        if let Err(LimitExceeded(why)) = self.shared.charge_output(written, more) {
+    pub fn charge_output(self, written_bytes: usize, additional_bytes: usize) {
+        if let Err(LimitExceeded(why)) = self.shared.charge_output(written_bytes, additional_bytes)
+        {
             self.raise_error(why);
         }
     }
@@ -181,11 +182,11 @@ impl<'s> Stack<'s> {
         fill(TableSlot(self.top()));
     }
 
-    /// Moves the top value below the other results, so that it becomes the first of `results`
+    /// Moves the top value below the other results, so that it becomes the first of `result_count`
     /// values.
-    pub fn move_top_to_first_result(self, results: c_int) {
+    pub fn move_top_to_first_result(self, result_count: c_int) {
         // SAFETY: the contract of `Stack::enter` guarantees a valid state.
-        unsafe { ffi::lua_insert(self.state, -results) }
+        unsafe { ffi::lua_insert(self.state, -result_count) }
     }
 
     /// Returns whether the top value is a valid table key, that is, neither nil nor NaN.

@@ -121,8 +121,8 @@ pub(crate) unsafe extern "C-unwind" fn string_gmatch(state: *mut lua_State) -> c
 /// the current position.
 unsafe extern "C-unwind" fn next_match(state: *mut lua_State) -> c_int {
     const POSITION: c_int = ffi::lua_upvalueindex(4);
-    // SAFETY: Lua calls this with the upvalues set by `string_gmatch`, and no local needs dropping if a
-    // Lua error is raised.
+    // SAFETY: Lua calls this with the upvalues set by `string_gmatch`, and no local needs dropping
+    // if a Lua error is raised.
     unsafe {
         let text = text_at(state, ffi::lua_upvalueindex(1));
         let pattern = before_zero(text_at(state, ffi::lua_upvalueindex(3)));
@@ -218,7 +218,8 @@ unsafe fn add_replacement(
                 ffi::lua_call(state, count, 1);
             }
             ffi::LUA_TTABLE => {
-                // Charge for a call, because the table's `__index` metamethod may be a C function.
+                // Charge the script for a function call, because the table's `__index` metamethod
+                // may be a C function.
                 guards::charge_call(state);
                 push_capture(state, text, captures, 0, place);
                 ffi::lua_gettable(state, 3);
@@ -253,7 +254,7 @@ unsafe fn add_text(
     unsafe {
         let mut rest = text_at(state, 3);
         // Charge for the length of the replacement string. Expanding empty captures takes time but
-        // produces no output, so the memory limit alone would not stop it.
+        // produces no output, so the memory limit alone would not bound this work.
         guards::charge_steps(state, SHARED, rest.len());
         while let Some(escape) = memchr::memchr(b'%', rest) {
             append(buffer, &rest[..escape]);

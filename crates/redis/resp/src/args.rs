@@ -33,10 +33,10 @@ impl<'a> Args<'a> {
         self.ranges.is_empty()
     }
 
-    /// Returns the argument at index `number`, or `None` if the index is out of bounds.
+    /// Returns the argument at `index`, or `None` if the index is out of bounds.
     #[inline]
-    pub fn get(&self, number: usize) -> Option<&'a [u8]> {
-        let (start, length) = *self.ranges.get(number)?;
+    pub fn get(&self, index: usize) -> Option<&'a [u8]> {
+        let (start, length) = *self.ranges.get(index)?;
         self.bytes.get(start as usize..start as usize + length as usize)
     }
 
@@ -49,9 +49,9 @@ impl<'a> Args<'a> {
             .map(move |(start, length)| &bytes[*start as usize..*start as usize + *length as usize])
     }
 
-    /// Returns the arguments starting at index `number`.
-    pub fn starting_at(&self, number: usize) -> Args<'a> {
-        Args { bytes: self.bytes, ranges: &self.ranges[number.min(self.ranges.len())..] }
+    /// Returns the arguments starting at `index`.
+    pub fn starting_at(&self, index: usize) -> Args<'a> {
+        Args { bytes: self.bytes, ranges: &self.ranges[index.min(self.ranges.len())..] }
     }
 
     /// Iterates over the arguments in pairs, such as keys and their values. An unpaired final
@@ -66,10 +66,10 @@ impl<'a> Args<'a> {
         (Args { bytes: self.bytes, ranges: first }, Args { bytes: self.bytes, ranges: rest })
     }
 
-    /// Returns whether the argument at index `number` equals the uppercase keyword `word`, ignoring
+    /// Returns whether the argument at `index` equals the uppercase keyword `word`, ignoring
     /// ASCII case.
-    pub fn matches_keyword(&self, number: usize, word: &str) -> bool {
-        self.get(number).is_some_and(|found| found.eq_ignore_ascii_case(word.as_bytes()))
+    pub fn matches_keyword(&self, index: usize, word: &str) -> bool {
+        self.get(index).is_some_and(|found| found.eq_ignore_ascii_case(word.as_bytes()))
     }
 
     /// Returns the total length of all arguments in bytes.
@@ -119,9 +119,13 @@ impl OwnedRequest {
         request
     }
 
-    /// Creates an empty request with capacity for `words` arguments totalling `bytes` bytes.
-    pub fn with_capacity(words: usize, bytes: usize) -> OwnedRequest {
-        OwnedRequest { bytes: Vec::with_capacity(bytes), ranges: Vec::with_capacity(words) }
+    /// Creates an empty request with capacity for `argument_count` arguments totalling `bytes`
+    /// bytes.
+    pub fn with_capacity(argument_count: usize, bytes: usize) -> OwnedRequest {
+        OwnedRequest {
+            bytes: Vec::with_capacity(bytes),
+            ranges: Vec::with_capacity(argument_count),
+        }
     }
 
     /// Appends one argument formed by concatenating `first` and `second`.

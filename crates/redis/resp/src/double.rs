@@ -10,7 +10,8 @@ use crate::integer::write_i64;
 /// Whole numbers up to this magnitude are written without an exponent.
 const LARGEST_WHOLE: f64 = (1u64 << 62) as f64;
 
-/// Returns `number` as an integer if both would be formatted identically.
+/// Converts `number` to an integer, provided that the integer would be formatted exactly as
+/// `number` is.
 #[inline]
 pub fn as_exact_integer(number: f64) -> Option<i64> {
     let whole = number as i64;

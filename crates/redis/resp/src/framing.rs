@@ -13,15 +13,15 @@ pub fn is_single_reply(bytes: &[u8]) -> bool {
     match bytes {
         [] => false,
         [b'*' | b'%' | b'~' | b'>' | b'|', ..] => has_stated_elements(bytes),
-        // A scalar has no element count that could be wrong.
+        // A scalar is always well-formed here, because it has no element count to check.
         _ => true,
     }
 }
 
 /// Implements [`is_single_reply`] for input that starts with an aggregate header.
 fn has_stated_elements(mut bytes: &[u8]) -> bool {
-    // `replies` counts the top-level replies seen so far. We also track how many elements the
-    // current reply is still missing.
+    // `replies` counts the top-level replies seen so far, and `missing` counts the elements that
+    // are still needed to complete the current reply.
     let mut replies = 0_usize;
     let mut missing = 0_usize;
     while let Some(kind) = bytes.first() {

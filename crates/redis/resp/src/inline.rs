@@ -5,10 +5,13 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UnbalancedQuotes;
 
-/// Splits a line on whitespace and calls `word` for each argument. Supports `"…"` with the escapes
-/// `\n \r \t \b \a \xHH`, and `'…'` with `\'`. Fails if a quote is unclosed or a closing quote is
-/// followed by anything but whitespace.
-pub fn split_arguments(line: &[u8], mut word: impl FnMut(&[u8])) -> Result<(), UnbalancedQuotes> {
+/// Splits a line on whitespace and calls `on_argument` for each argument. Supports `"…"` with the
+/// escapes `\n \r \t \b \a \xHH`, and `'…'` with `\'`. Fails if a quote is unclosed or a closing
+/// quote is followed by anything but whitespace.
+pub fn split_arguments(
+    line: &[u8],
+    mut on_argument: impl FnMut(&[u8]),
+) -> Result<(), UnbalancedQuotes> {
     let mut rest = line;
     let mut text = Vec::new();
     loop {
@@ -23,7 +26,7 @@ pub fn split_arguments(line: &[u8], mut word: impl FnMut(&[u8])) -> Result<(), U
             b'\'' => single_quoted(&rest[1..], &mut text)?,
             _ => plain(rest, &mut text)?,
         };
-        word(&text);
+        on_argument(&text);
     }
 }
 

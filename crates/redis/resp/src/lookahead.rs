@@ -62,17 +62,17 @@ impl RequestLookahead {
         self.requests.is_empty()
     }
 
-    /// Returns the encoded length in bytes of the request at index `number`.
+    /// Returns the encoded length in bytes of the request at `index`.
     #[inline]
-    pub fn request_length(&self, number: usize) -> usize {
-        self.requests[number].length
+    pub fn request_length(&self, index: usize) -> usize {
+        self.requests[index].length
     }
 
-    /// Returns the arguments of the request at index `number`. `bytes` must be the buffer that was
-    /// passed to [`parse_requests`](RequestLookahead::parse_requests).
+    /// Returns the arguments of the request at index `request_index`. `bytes` must be the buffer
+    /// that was passed to [`parse_requests`](RequestLookahead::parse_requests).
     #[inline(always)]
-    pub fn args<'a>(&'a self, number: usize, bytes: &'a [u8]) -> Args<'a> {
-        let request = &self.requests[number];
+    pub fn args<'a>(&'a self, request_index: usize, bytes: &'a [u8]) -> Args<'a> {
+        let request = &self.requests[request_index];
         match request.line {
             Some(line) => self.lines[line].args(),
             None => Args::new(

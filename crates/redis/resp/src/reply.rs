@@ -139,18 +139,22 @@ impl<'a> Reply<'a> {
         Reply::new_with_limit(out, protocol, usize::MAX)
     }
 
-    /// Like [`new`](Reply::new), but limits `out` to roughly `most` bytes. A write that exceeds the
-    /// limit truncates the reply, which [`is_truncated`](Reply::is_truncated) reports.
+    /// Like [`new`](Reply::new), but limits `out` to roughly `max_length` bytes. A write that
+    /// exceeds the limit truncates the reply, which [`is_truncated`](Reply::is_truncated) reports.
     #[inline(always)]
-    pub fn new_with_limit(out: &'a mut Vec<u8>, protocol: Protocol, most: usize) -> Reply<'a> {
-        Reply { out, protocol, most: most.max(1), budget: None, charged: 0, progress: None }
+    pub fn new_with_limit(
+        out: &'a mut Vec<u8>,
+        protocol: Protocol,
+        max_length: usize,
+    ) -> Reply<'a> {
+        Reply { out, protocol, most: max_length.max(1), budget: None, charged: 0, progress: None }
     }
 
-    /// Limits the buffer to roughly `most` bytes, as [`new_with_limit`](Reply::new_with_limit)
-    /// does.
+    /// Limits the buffer to roughly `max_length` bytes, as
+    /// [`new_with_limit`](Reply::new_with_limit) does.
     #[inline(always)]
-    pub fn with_max_length(self, most: usize) -> Reply<'a> {
-        Reply { most: most.max(1), ..self }
+    pub fn with_max_length(self, max_length: usize) -> Reply<'a> {
+        Reply { most: max_length.max(1), ..self }
     }
 
     /// Charges buffer growth to `budget` before allocating. If the budget is exhausted, the reply
@@ -169,12 +173,13 @@ impl<'a> Reply<'a> {
         result
     }
 
-    /// Truncates the reply if its budget would still be exceeded after `freed` bytes are released.
+    /// Truncates the reply if its budget would still be exceeded after `bytes_to_release` bytes are
+    /// released.
     #[inline(always)]
-    pub fn truncate_if_over_budget(&mut self, freed: usize) {
+    pub fn truncate_if_over_budget(&mut self, bytes_to_release: usize) {
         if self.charged > 0
             && let Some(BufferBudget { used, limit }) = self.budget
-            && used.load(Ordering::Relaxed).saturating_sub(freed) > limit
+            && used.load(Ordering::Relaxed).saturating_sub(bytes_to_release) > limit
         {
             self.mark_truncated();
         }
@@ -185,14 +190,14 @@ impl<'a> Reply<'a> {
         ReplySavepoint { length: self.out.len(), most: self.most }
     }
 
-    /// Discards everything written since `mark`. If those writes truncated the reply, this clears
-    /// the truncation and frees the excess memory.
-    pub fn roll_back_to(&mut self, mark: ReplySavepoint) {
-        self.out.truncate(mark.length);
+    /// Discards everything written since `savepoint`. If those writes truncated the reply, this
+    /// clears the truncation and frees the excess memory.
+    pub fn roll_back_to(&mut self, savepoint: ReplySavepoint) {
+        self.out.truncate(savepoint.length);
         if self.is_truncated() {
             aryavarth_base::heap::run_unmetered(|| self.out.shrink_to(MIN_CHARGED_GROWTH));
         }
-        self.most = mark.most;
+        self.most = savepoint.most;
     }
 
     /// Returns the number of bytes that this reply has charged to the budget. A caller that takes
@@ -207,21 +212,23 @@ impl<'a> Reply<'a> {
         self.most == 0
     }
 
-    /// Like [`is_truncated`](Reply::is_truncated), but first checks the length, because nulls and
-    /// simple strings are written unchecked. Commands call this to stop early when their reply is
-    /// too large.
+    /// Like [`is_truncated`](Reply::is_truncated), but first compares the reply's length with its
+    /// limit. This is needed because nulls and simple strings are written without a length check.
+    /// Commands call this to stop early when their reply is too large.
     #[inline]
     pub fn check_overflow(&mut self) -> bool {
         self.is_truncated() || !self.check_capacity(0)
     }
 
-    /// Returns whether the reply may grow by `more` bytes, and marks it as
+    /// Returns whether the reply may grow by `additional_bytes` bytes, and marks it as
     /// [truncated](Reply::is_truncated) if not. Call this before building a large element.
-    pub fn check_capacity(&mut self, more: usize) -> bool {
+    pub fn check_capacity(&mut self, additional_bytes: usize) -> bool {
         let is_left = self.budget.is_none_or(|BufferBudget { used, limit }| {
-            more < MIN_CHARGED_GROWTH || used.load(Ordering::Relaxed).saturating_add(more) <= limit
+            additional_bytes < MIN_CHARGED_GROWTH
+                || used.load(Ordering::Relaxed).saturating_add(additional_bytes) <= limit
         });
-        (is_left && self.out.len().saturating_add(more) <= self.most) || self.mark_truncated()
+        (is_left && self.out.len().saturating_add(additional_bytes) <= self.most)
+            || self.mark_truncated()
     }
 
     /// Creates a fragment to be appended later. Its length limit is the space currently remaining
@@ -240,7 +247,8 @@ impl<'a> Reply<'a> {
 
     /// Appends a previously encoded fragment to the reply.
     pub fn append(&mut self, part: &ReplyFragment<'_>) {
-        // Release the fragment's charge, because the reply accounts for these bytes from now on.
+        // Release the memory charged for the fragment, because its bytes are charged to the reply
+        // from now on.
         part.end_charge();
         if part.progress.is_cut.get() {
             self.mark_truncated();
@@ -500,11 +508,11 @@ impl<'a> Reply<'a> {
     }
 
     /// Writes a boolean, which RESP2 encodes as the integer 1 or 0.
-    pub fn boolean(&mut self, yes: bool) {
+    pub fn boolean(&mut self, value: bool) {
         match self.protocol {
-            Protocol::Two => self.integer(i64::from(yes)),
+            Protocol::Two => self.integer(i64::from(value)),
             Protocol::Three => {
-                self.out.extend_from_slice(if yes { b"#t\r\n" } else { b"#f\r\n" });
+                self.out.extend_from_slice(if value { b"#t\r\n" } else { b"#f\r\n" });
             }
         }
     }

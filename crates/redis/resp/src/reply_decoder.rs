@@ -28,7 +28,8 @@ const MAX_DEPTH: usize = 100;
 const MAX_STRING_LENGTH: usize = 1 << 30;
 /// Maximum number of elements of an array, a map or a similar type.
 const MAX_ELEMENTS: usize = 1 << 30;
-/// Maximum length of a line with a length or a number. The longest `f64` has about 330 digits.
+/// Maximum size in bytes of a line that contains a length prefix or a numeric value. The longest
+/// `f64` has about 330 digits.
 const MAX_NUMBER_LINE: usize = 1 << 10;
 /// Maximum memory to allocate for a string before it arrives, in bytes.
 const MAX_RESERVED: usize = 1 << 20;
@@ -57,7 +58,7 @@ pub enum ReplyError {
     /// An integer, double, boolean or big number is malformed.
     #[error("invalid number or boolean")]
     Number,
-    /// A verbatim string has no format.
+    /// A verbatim string is missing its format prefix.
     #[error("verbatim string without a format")]
     Format,
     /// A push message does not begin with the name of its kind.
@@ -115,16 +116,16 @@ impl From<ReadError> for io::Error {
 
 impl ReplyDecoder {
     /// Reads the next reply from a connection.
-    pub fn read(&mut self, from: &mut impl BufRead) -> Result<Value, ReadError> {
+    pub fn read(&mut self, reader: &mut impl BufRead) -> Result<Value, ReadError> {
         loop {
-            let mut bytes = from.fill_buf().map_err(ReadError::Io)?;
+            let mut bytes = reader.fill_buf().map_err(ReadError::Io)?;
             if bytes.is_empty() {
                 return Err(ReadError::Closed);
             }
             let available = bytes.len();
             let decoded = self.decode(&mut bytes);
             let used = available - bytes.len();
-            from.consume(used);
+            reader.consume(used);
             if let Some(value) = decoded.map_err(ReadError::Reply)? {
                 return Ok(value);
             }

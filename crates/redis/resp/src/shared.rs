@@ -14,11 +14,11 @@ pub struct SharedRequest {
 }
 
 impl SharedRequest {
-    /// Shares the `received` buffer if the arguments fill more than half of it, and copies them
+    /// Shares `receive_buffer` if the arguments fill more than half of it, and copies them
     /// otherwise, so that a small request never pins a large buffer.
-    pub fn new(args: Args<'_>, received: Option<&Arc<Vec<u8>>>) -> SharedRequest {
+    pub fn new(args: Args<'_>, receive_buffer: Option<&Arc<Vec<u8>>>) -> SharedRequest {
         let (bytes, ranges) = args.parts();
-        if let Some(buffer) = received
+        if let Some(buffer) = receive_buffer
             && args.total_bytes() > buffer.len() / 2
             && buffer.as_ptr_range().contains(&bytes.as_ptr())
         {

@@ -79,15 +79,15 @@ pub struct AofCommandReader<R> {
 }
 
 impl<R: BufRead> AofCommandReader<R> {
-    /// Creates a reader over `from`, which is already positioned at `offset` in the file.
-    pub fn new(from: R, offset: u64) -> AofCommandReader<R> {
-        AofCommandReader { from, offset, transaction: None, memory: u64::MAX }
+    /// Creates a reader over `reader`, which is already positioned at `offset` in the file.
+    pub fn new(reader: R, offset: u64) -> AofCommandReader<R> {
+        AofCommandReader { from: reader, offset, transaction: None, memory: u64::MAX }
     }
 
-    /// Sets a memory limit. A command or transaction that needs more than `memory` bytes is
+    /// Sets a memory limit. A command or transaction that needs more than `max_bytes` bytes is
     /// rejected before it is read in full.
-    pub fn with_memory_limit(self, memory: u64) -> AofCommandReader<R> {
-        AofCommandReader { memory, ..self }
+    pub fn with_memory_limit(self, max_bytes: u64) -> AofCommandReader<R> {
+        AofCommandReader { memory: max_bytes, ..self }
     }
 
     /// Returns the underlying reader.

@@ -69,9 +69,9 @@ pub enum Overflow {
 pub enum BitfieldAction {
     /// Returns the integer.
     Get,
-    /// Replaces the integer and returns the old one.
+    /// Sets the integer and returns its previous value.
     Set(i64, Overflow),
-    /// Adds to the integer and returns the new one.
+    /// Increments the integer and returns its new value.
     Increment(i64, Overflow),
 }
 
@@ -186,8 +186,8 @@ fn parse_overflow(name: &[u8]) -> Result<Overflow, BitfieldError> {
 }
 
 /// Returns whether any of the subcommands may modify the value.
-pub fn has_writes(steps: &[BitfieldOperation]) -> bool {
-    steps.iter().any(|step| step.action != BitfieldAction::Get)
+pub fn has_writes(operations: &[BitfieldOperation]) -> bool {
+    operations.iter().any(|step| step.action != BitfieldAction::Get)
 }
 
 /// The results of the subcommands, and whether the value has changed.
@@ -207,8 +207,8 @@ pub enum BitfieldChange {
 }
 
 /// Runs read-only subcommands, that is, a list for which [`has_writes`] returns `false`.
-pub fn run_read_operations(value: &[u8], steps: &[BitfieldOperation]) -> Vec<Option<i64>> {
-    steps.iter().map(|step| Some(step.kind.load(value, step.offset))).collect()
+pub fn run_read_operations(value: &[u8], operations: &[BitfieldOperation]) -> Vec<Option<i64>> {
+    operations.iter().map(|step| Some(step.kind.load(value, step.offset))).collect()
 }
 
 /// Runs the subcommands in order. If any may write, the value first grows to contain the last bit
@@ -327,7 +327,8 @@ impl BitfieldType {
         value[start..start + held].copy_from_slice(&bytes[..held]);
     }
 
-    /// Returns the number of bits that follow the integer in its [`window`].
+    /// Returns how many low-order bits lie below the integer in the 128-bit value returned by
+    /// [`window`].
     fn below(self, offset: u64) -> u32 {
         u128::BITS - (offset % 8) as u32 - self.bits
     }

@@ -56,14 +56,14 @@ pub enum BitError {
     Sought,
 }
 
-/// Parses a bit offset, which must fall within the first `longest` bytes. With a limit of 512 MiB,
-/// the largest offset is 2^32 - 1.
+/// Parses a bit offset, which must fall within the first `max_string_length` bytes. With a limit of
+/// 512 MiB, the largest offset is 2^32 - 1.
 ///
 /// # Errors
 /// Returns [`BitError::Offset`] if the text is not an integer in that range.
-pub fn parse_offset(text: &[u8], longest: usize) -> Result<u64, BitError> {
+pub fn parse_offset(text: &[u8], max_string_length: usize) -> Result<u64, BitError> {
     let offset = integer::parse_i64(text).and_then(|offset| u64::try_from(offset).ok());
-    offset.filter(|offset| offset >> 3 < longest as u64).ok_or(BitError::Offset)
+    offset.filter(|offset| offset >> 3 < max_string_length as u64).ok_or(BitError::Offset)
 }
 
 /// Parses the bit that `SETBIT` writes.
@@ -157,7 +157,7 @@ impl BitOperation {
     ///
     /// # Errors
     /// Fails if the operation is unknown or requires a different number of sources.
-    pub fn parse(name: &[u8], sources: usize) -> Result<BitOperation, BitOperationError> {
+    pub fn parse(name: &[u8], source_count: usize) -> Result<BitOperation, BitOperationError> {
         let operation = match name.to_ascii_lowercase().as_slice() {
             b"and" => BitOperation::And,
             b"or" => BitOperation::Or,
@@ -170,10 +170,10 @@ impl BitOperation {
             _ => return Err(BitOperationError::Unknown),
         };
         match operation {
-            BitOperation::Not if sources != 1 => Err(BitOperationError::NotTakesOne),
-            BitOperation::Diff if sources < 2 => Err(BitOperationError::TakesTwo("DIFF")),
-            BitOperation::Diff1 if sources < 2 => Err(BitOperationError::TakesTwo("DIFF1")),
-            BitOperation::AndOr if sources < 2 => Err(BitOperationError::TakesTwo("ANDOR")),
+            BitOperation::Not if source_count != 1 => Err(BitOperationError::NotTakesOne),
+            BitOperation::Diff if source_count < 2 => Err(BitOperationError::TakesTwo("DIFF")),
+            BitOperation::Diff1 if source_count < 2 => Err(BitOperationError::TakesTwo("DIFF1")),
+            BitOperation::AndOr if source_count < 2 => Err(BitOperationError::TakesTwo("ANDOR")),
             _ => Ok(operation),
         }
     }

@@ -54,8 +54,8 @@ pub const MAX_BLOCK_ITEM_LENGTH: usize = u8::MAX as usize;
 const SHORTEST_SUFFIX: usize = 8;
 /// Maximum length of a block, in bytes.
 pub const MAX_BLOCK_LENGTH: usize = 640;
-/// Maximum block length in bytes for data where a single command may have to rewrite up to three
-/// blocks.
+/// Maximum block length in bytes for kinds of elements whose updates affect several blocks. A
+/// single command may have to rewrite up to three of them.
 const MAX_MULTI_UPDATE_BLOCK_LENGTH: usize = 384;
 /// Maximum length in bytes of a block of expiring hash fields. Setting a field's expiration time
 /// rewrites both the block it leaves and the block it enters, so these blocks are kept small.
@@ -112,12 +112,12 @@ pub fn is_ordered_by_hash(key: &[u8]) -> bool {
     is_in(key, &[CollectionPart::Names, CollectionPart::Expiring])
 }
 
-/// Returns the write that stores `value` in a record of its own, or that removes the record if
-/// `value` is `None`.
+/// Builds the write for an element that is stored in its own record rather than in a block. The
+/// write sets the record to `value`, or removes it if `value` is `None`.
 #[inline]
 pub fn standalone_element_write<'v>(key: &[u8], value: Option<&'v [u8]>) -> WriteEffect<'v> {
-    // Tag the chunks of a module value as plain values. They are too short to justify the index
-    // memory that storing their keys would take.
+    // Tag the chunks of a module value as plain values, so that the index does not store their
+    // keys. The chunks are too short to justify that extra memory.
     let tag = if is_in(key, &[CollectionPart::Body]) { ValueTag::PLAIN } else { ValueTag::ELEMENT };
     value.map_or(WriteEffect::Remove, |value| WriteEffect::Set { value, tag, expires_at: None })
 }

@@ -1,8 +1,9 @@
 //! Stores long strings in chunks, so that a command reads and writes only the bytes that it needs.
 //!
-//! Large chunks keep the number of records low, but make small updates expensive. A chunk may
-//! therefore be as large as a 16 KiB extent, and is split into 512-byte units by the first small
-//! write to it. After that, changing one byte in that range rewrites only one unit.
+//! Large chunks keep the number of records low, but make small updates expensive. A chunk therefore
+//! starts out with up to 16 KiB (an *extent*), and the first small write to it splits it into
+//! chunks of 512 bytes (*units*). After that, changing one byte in that range rewrites only one
+//! unit.
 //!
 //! ```text
 //!  string   0 … 16383 │ 16384 … │ 16896 … │ zeros │ 20480 … end
@@ -53,19 +54,22 @@ pub fn chunk_key_suffix(position: usize) -> [u8; 8] {
 }
 
 /// Rounds a byte offset down to a multiple of `UNIT`.
-pub fn align_to_unit(byte: usize) -> usize {
-    byte - byte % UNIT
+pub fn align_to_unit(offset: usize) -> usize {
+    offset - offset % UNIT
 }
 
 /// Rounds a byte offset down to a multiple of `EXTENT`.
-pub fn align_to_extent(byte: usize) -> usize {
-    byte - byte % EXTENT
+pub fn align_to_extent(offset: usize) -> usize {
+    offset - offset % EXTENT
 }
 
 /// Splits a string into chunks of [`UNIT`], [`PAGE`] or [`EXTENT`] bytes and yields each with its
 /// offset. All-zero chunks are omitted, except for the last chunk.
-pub fn split_into_chunks(string: &[u8], length: usize) -> impl Iterator<Item = (usize, &[u8])> {
-    let all = (0..).step_by(length).zip(string.chunks(length));
+pub fn split_into_chunks(
+    string: &[u8],
+    chunk_length: usize,
+) -> impl Iterator<Item = (usize, &[u8])> {
+    let all = (0..).step_by(chunk_length).zip(string.chunks(chunk_length));
     all.filter(|(first, chunk)| first + chunk.len() == string.len() || !is_zero(chunk))
 }
 

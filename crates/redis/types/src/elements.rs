@@ -67,8 +67,8 @@ pub enum CollectionPart {
     /// A back-reference to the client's key, encoded by [`encode_owner`]. It is the only element
     /// without a key suffix.
     Owner = 0,
-    /// Non-expiring hash fields, set members and sorted set members, keyed by [name](encode_name_suffix).
-    /// For a sorted set, the value is the member's score.
+    /// Non-expiring hash fields, set members and sorted set members, keyed by
+    /// [name](encode_name_suffix). For a sorted set, the value is the member's score.
     Names = 1,
     /// An index of sorted set members, keyed by [score](encode_score_suffix). The values are empty.
     Scores = 2,
@@ -76,15 +76,17 @@ pub enum CollectionPart {
     Items = 3,
     /// All elements of a stream, each under its [element key](crate::stream::ElementKey).
     Stream = 4,
-    /// The chunks of a long string, keyed by the [offset](encode_position_suffix) of their first byte.
+    /// The chunks of a long string, keyed by the [offset](encode_position_suffix) of their first
+    /// byte.
     Chunks = 5,
-    /// Expiring hash fields, keyed by [name](encode_name_suffix). Each value is prefixed with the field's
-    /// [deadline](prefix_with_deadline).
+    /// Expiring hash fields, keyed by [name](encode_name_suffix). Each value is prefixed with the
+    /// field's [deadline](prefix_with_deadline).
     Expiring = 6,
     /// An index of expiring hash fields, keyed by [deadline](prefix_with_deadline) and then by
     /// name. The values are empty.
     Deadlines = 7,
-    /// The chunks of a [module-type](crate::module) value, keyed by [offset](encode_position_suffix).
+    /// The chunks of a [module-type](crate::module) value, keyed by
+    /// [offset](encode_position_suffix).
     Body = 8,
     /// The nodes of a [JSON document](crate::json::tree), keyed by node number.
     Nodes = 9,
@@ -188,7 +190,7 @@ impl CollectionId {
         key
     }
 
-    /// Returns the key range that covers the given parts.
+    /// Returns the key range that covers the given parts of this collection.
     pub fn key_range(self, parts: PrimaryPartRange) -> Range<Vec<u8>> {
         self.element_key(parts.main, &[])..self.part_end_key(parts.last)
     }
@@ -305,7 +307,8 @@ pub fn unpack_score(bytes: [u8; 8]) -> f64 {
     f64::from_bits(if is_negative { !bits } else { bits & !(1 << 63) })
 }
 
-/// The position of the first item in a new list, which leaves room for 2⁴³ more items at each end.
+/// The position of the first item in a new list. Starting here leaves room for 2⁴³ more items at
+/// each end.
 pub const INITIAL_LIST_POSITION: u64 = 1 << 63;
 /// The gap between the positions of adjacent list items, which leaves room for `LINSERT`.
 pub const LIST_POSITION_GAP: u64 = 1 << 20;

@@ -99,13 +99,13 @@ impl Float {
     }
 }
 
-/// Adds `by` to `value`, which is `None` for a missing key, and returns the sum as text.
+/// Adds `amount` to `value`, which is `None` for a missing key, and returns the sum as text.
 ///
 /// # Errors
 /// Fails if either operand is not a number or the sum is out of range.
-pub fn increment(value: Option<&[u8]>, by: &[u8]) -> Result<Vec<u8>, FloatError> {
+pub fn increment(value: Option<&[u8]>, amount: &[u8]) -> Result<Vec<u8>, FloatError> {
     let value = value.map_or(Ok(Float::ZERO), Float::parse)?;
-    let sum = value.checked_add(Float::parse(by)?)?;
+    let sum = value.checked_add(Float::parse(amount)?)?;
     let mut text = Vec::new();
     sum.write_decimal(&mut text);
     Ok(text)
@@ -130,8 +130,8 @@ fn parse(text: &[u8]) -> Option<X87DoubleExtended> {
     (number.value.is_finite() && !rounded_to_zero).then_some(number.value)
 }
 
-/// Zeroes all significant digits after the first [`EXACT_DIGITS`]. If any of them was non-zero, the
-/// first is set to 1 to preserve the rounding direction.
+/// Zeroes all significant digits after the first [`EXACT_DIGITS`]. If any of these excess digits
+/// was non-zero, the first excess digit is set to 1 to preserve the rounding direction.
 ///
 /// This bounds the parsing time, which in `rustc_apfloat` is quadratic in the input length for
 /// values almost halfway between two representable numbers. The result can change only above
@@ -148,7 +148,8 @@ fn limit_digits(number: &mut [u8]) {
 
 /// Formats a non-negative number below 2^64.
 fn write_small(number: X87DoubleExtended) -> String {
-    // The product is exact: it needs 104 bits, and `Quad` has 113.
+    // The multiplication below is exact, because its result needs 104 bits of precision and `Quad`
+    // has 113.
     let number: Quad = number.convert(&mut false).value;
     let scaled = (number * Quad::from_u128(FRACTION).value).value;
     let scaled = scaled.to_u128_r(128, Round::NearestTiesToEven, &mut false).value;

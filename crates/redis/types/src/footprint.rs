@@ -30,8 +30,8 @@ const LEAST_ITEM: u64 = 2;
 /// Maximum length in bytes of a value that may hold an integer: an 8-byte field deadline plus 20
 /// characters.
 const LONGEST_INTEGER: usize = 8 + 20;
-/// A packed collection longer than this is accounted by its raw length, because it consists of a
-/// few long elements.
+/// If a packed collection is longer than this many bytes, its encoded length is used as its size.
+/// Such a collection consists of only a few long elements.
 const LONGEST_PACKED: usize = 256 << 10;
 
 /// A value whose size is to be accounted. For a long value, only the length may be available.
@@ -58,8 +58,8 @@ impl<'a> MeasuredValue<'a> {
     }
 }
 
-/// Returns the length up to which a value with this tag must be read to compute its accounted size.
-/// Longer values are accounted by length alone.
+/// Returns the maximum length at which the accounted size of a value with this tag depends on its
+/// contents. The accounted size of a longer value is computed from its length alone.
 pub fn max_inspected_length(tag: ValueTag) -> usize {
     if [ValueTag::PLAIN, ValueTag::ELEMENT, ValueType::Stream.tag()].contains(&tag) {
         LONGEST_INTEGER
@@ -100,7 +100,7 @@ pub fn deadline_footprint<T>(deadline: Option<T>) -> u64 {
     deadline.map_or(0, |_| DEADLINE)
 }
 
-/// Returns the accounted size of all elements in one record of a large collection.
+/// Returns the total footprint of all elements that are stored in one record of a large collection.
 pub fn record_footprint(key: &[u8], tag: ValueTag, value: MeasuredValue<'_>) -> u64 {
     if tag != ValueTag::BLOCK {
         return element_footprint(key, value);
@@ -120,8 +120,8 @@ pub fn element_footprint(key: &[u8], value: MeasuredValue<'_>) -> u64 {
     if is_in(CollectionPart::Names) {
         match value.length {
             0 => member(name),
-            // An 8-byte value may be a sorted set score. Count only the minimum here, because the
-            // rest of a score's size is counted with the score index.
+            // An 8-byte value may be a sorted set score. Count only the minimum item size for it
+            // here, because the remainder is attributed to the member's entry in the score index.
             8 => item(name) + LEAST_ITEM,
             _ => item(name) + value.item(),
         }
@@ -184,8 +184,8 @@ fn member(text: &[u8]) -> u64 {
     }
 }
 
-/// Returns the accounted size of a score. A fractional score counts as three characters, the
-/// shortest possible text.
+/// Returns the size that a score contributes to a key's footprint. A fractional score counts as
+/// three characters, which is the minimum length of such a number as text.
 fn score(score: f64) -> u64 {
     if (score as i64) as f64 == score { integer_item(score as i64).min(8) } else { 3 + LEAST_ITEM }
 }

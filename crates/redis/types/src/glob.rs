@@ -30,25 +30,26 @@
 //! segment. A `?` at either end of such a segment simply skips a byte.
 //!
 //! [`check`] limits the number of these elements, so that matching a client's pattern takes time
-//! linear in the input. [`Pattern::estimated_match_cost`] estimates that time for callers that match
-//! many patterns or long inputs.
+//! linear in the input. [`Pattern::estimated_match_cost`] estimates that time for callers that
+//! match many patterns or long inputs.
 
 use memchr::memmem;
 
 /// Maximum length in bytes of the text that a pattern is matched against, which equals the maximum
 /// key length.
 const MAX_TEXT: usize = aryavarth::limits::MAX_KEY_LENGTH;
-/// The first this many `*`-separated segments of a pattern always get a precomputed search table,
-/// which takes up to 2 KiB per 64 characters. Later segments get one only if they are longer than
-/// [`SHORT`].
+/// The number of `*`-separated segments at the start of a pattern that always get a precomputed
+/// search table. A table takes up to 2 KiB per 64 characters. Later segments get one only if they
+/// are longer than [`SHORT`].
 const PREPARED: usize = 8;
 const SHORT: usize = 32;
 
-/// Maximum total length of the pattern segments that lie between two `*` and contain `?` or a
-/// character class. Enforced by [`check_complexity`].
+/// Maximum combined length of a pattern's expensive segments. A segment is expensive if it lies
+/// between two `*` wildcards and contains `?` or a character class. The limit is enforced by
+/// [`check_complexity`].
 const MAX_SEARCHED_SETS: usize = 256;
-/// The fixed cost of one match in [steps](Pattern::estimated_match_cost), in addition to the cost per
-/// input byte.
+/// The fixed cost of one match in [steps](Pattern::estimated_match_cost), in addition to the cost
+/// per input byte.
 const STEPS_OF_CALL: usize = 64;
 /// Number of [steps](Pattern::estimated_match_cost) that take about a millisecond.
 pub const STEPS_PER_MILLISECOND: usize = 1 << 20;
@@ -99,12 +100,13 @@ pub fn check_complexity(pattern: &[u8]) -> Result<(), PatternTooComplex> {
 /// The literal prefix shared by all strings that match a pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LiteralPrefix<'pattern> {
-    /// The pattern is `*`, for which key listing commands return every key. That includes the empty
-    /// key, which [`matches()`] rejects.
+    /// The pattern is `*`. Commands that list keys return every key for this pattern, including the
+    /// empty key, even though [`matches()`] rejects that key.
     Every,
     /// The pattern has no special characters: it matches only this text.
     Exact(&'pattern [u8]),
-    /// Matching texts begin with these bytes, but [`matches()`] must check the rest. May be empty.
+    /// Every matching text begins with this prefix, which may be empty. The rest of the text must
+    /// still be checked with [`matches()`].
     Opens(&'pattern [u8]),
 }
 
@@ -154,13 +156,13 @@ enum Shape {
     Parts(Segment, Vec<Part>, Segment),
 }
 
-/// A segment between two stars.
+/// A segment of a glob pattern between two `*` wildcards.
 #[derive(Clone, Debug)]
 struct Part {
     /// The numbers of leading and trailing `?` wildcards in the segment.
     skipped: (usize, usize),
-    /// The matcher for the segment without its leading and trailing `?`, or `None` if nothing
-    /// remains.
+    /// The matcher for the part of the pattern segment between its leading and trailing `?`
+    /// wildcards, or `None` if that part is empty.
     search: Option<Search>,
 }
 
@@ -434,16 +436,18 @@ impl Segment {
     }
 }
 
-/// A segment that is prepared for searching.
+/// A segment of a glob pattern, compiled into a form that can be searched for in a text.
 #[derive(Clone, Debug)]
 enum Search {
-    /// A short segment without a search table, which is tried at every position.
+    /// A short pattern segment. It has no search table, and is instead matched at every position of
+    /// the input.
     Short(Segment),
     Bytes(Box<memmem::Finder<'static>>),
     Sets {
         length: usize,
-        /// The Shift-And table. For each of the 256 byte values, it holds a multi-word bitmask of
-        /// the segment elements that match that byte.
+        /// The lookup table of the Shift-And algorithm. For each of the 256 byte values, it holds a
+        /// bitmask of the positions in the pattern segment that match that byte. A bitmask may span
+        /// several words.
         masks: Box<[u64]>,
     },
 }

@@ -108,18 +108,24 @@ pub fn find_matching_ranges<E>(
 ///
 /// # Errors
 /// Returns [`LcsTableTooLarge`] if it would not.
-pub fn check_table_size(first: usize, second: usize, limit: u64) -> Result<(), LcsTableTooLarge> {
-    let entries = (first as u64 + 1).checked_mul(second as u64 + 1);
+pub fn check_table_size(
+    first_length: usize,
+    second_length: usize,
+    limit: u64,
+) -> Result<(), LcsTableTooLarge> {
+    let entries = (first_length as u64 + 1).checked_mul(second_length as u64 + 1);
     let bytes = entries.and_then(|entries| entries.checked_mul(4));
     match bytes {
         // The lengths must also fit in the 32-bit table entries.
-        Some(bytes) if bytes <= limit && first.max(second) < u32::MAX as usize => Ok(()),
+        Some(bytes) if bytes <= limit && first_length.max(second_length) < u32::MAX as usize => {
+            Ok(())
+        }
         _ => Err(LcsTableTooLarge),
     }
 }
 
-/// Computes the table row by row and returns its last entry. For each entry in order, tells
-/// `report` whether backtracking should move up rather than left.
+/// Computes the LCS table row by row and returns its last entry. Calls `report` for each entry, in
+/// order, to indicate whether backtracking from that entry should move up rather than left.
 fn fill<E>(
     first: &[u8],
     second: &[u8],

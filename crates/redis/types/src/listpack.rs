@@ -110,7 +110,8 @@ fn is_padded(length: usize, behind: &[u8]) -> bool {
     length >= PADDED[0] && PADDED.contains(&length) && behind.first() == Some(&0)
 }
 
-/// Re-encodes a listpack to remove padded trailing lengths. Returns `None` if it contains none.
+/// Re-encodes a listpack without padding in the length fields that follow its items. Returns `None`
+/// if no such field is padded.
 pub fn strip_padding(pack: &[u8]) -> Option<Vec<u8>> {
     if pack.len() <= PADDED[0] {
         return None;
@@ -156,7 +157,7 @@ fn close(pack: &mut Vec<u8>, added: usize) {
     write_length(pack);
 }
 
-/// Replaces the item at a [position](Items::position) by an integer.
+/// Replaces the item at the given [position](Items::position) with an integer.
 pub fn replace_with_integer(pack: &mut Vec<u8>, position: usize, number: i64) {
     let found = pack.get(position..).and_then(decode);
     let Some(length) = found.map(|(_, length)| length) else { return };
@@ -308,8 +309,8 @@ fn encode_text(text: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(text);
 }
 
-/// Returns the number of bytes needed for the trailing length of a `length`-byte item, using the
-/// thresholds of Redis 8.8.
+/// Returns the size in bytes of the length field that follows an item of `length` bytes. The
+/// thresholds are those of Redis 8.8.
 pub fn backlen_size(length: usize) -> usize {
     match length {
         0..=127 => 1,

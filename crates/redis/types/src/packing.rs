@@ -37,17 +37,17 @@ pub fn read_varint(from: &mut &[u8]) -> Option<u64> {
     None
 }
 
-/// Consumes a varint length from the start of `from`. Returns `None` if it is malformed.
+/// Consumes a varint length from the start of `input`. Returns `None` if it is malformed.
 #[inline]
-pub fn read_length(from: &mut &[u8]) -> Option<usize> {
-    usize::try_from(read_varint(from)?).ok()
+pub fn read_length(input: &mut &[u8]) -> Option<usize> {
+    usize::try_from(read_varint(input)?).ok()
 }
 
-/// Consumes `length` bytes from the start of `from`. Returns `None` if fewer are available.
+/// Consumes `length` bytes from the start of `input`. Returns `None` if fewer are available.
 #[inline]
-pub fn read_bytes<'a>(from: &mut &'a [u8], length: usize) -> Option<&'a [u8]> {
-    let (bytes, rest) = from.split_at_checked(length)?;
-    *from = rest;
+pub fn read_bytes<'a>(input: &mut &'a [u8], length: usize) -> Option<&'a [u8]> {
+    let (bytes, rest) = input.split_at_checked(length)?;
+    *input = rest;
     Some(bytes)
 }
 

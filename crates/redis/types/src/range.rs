@@ -43,10 +43,10 @@ pub(super) fn absolute_index(index: i64, length: i64) -> i64 {
 /// Validates a write of `count` bytes at `offset` and returns the offset as a `usize`.
 ///
 /// # Errors
-/// Fails if the offset is negative or the value would grow beyond `longest` bytes.
-pub fn check_offset(offset: i64, count: usize, longest: usize) -> Result<usize, RangeError> {
+/// Fails if the offset is negative or the value would grow beyond `max_length` bytes.
+pub fn check_offset(offset: i64, count: usize, max_length: usize) -> Result<usize, RangeError> {
     let offset = usize::try_from(offset).map_err(|_| RangeError::Offset)?;
-    check_append_length(offset, count, longest)?;
+    check_append_length(offset, count, max_length)?;
     Ok(offset)
 }
 
@@ -59,13 +59,17 @@ pub fn overwrite(value: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
     value[offset..end].copy_from_slice(bytes);
 }
 
-/// Checks that a value of `length` bytes may grow by `more` bytes.
+/// Checks that a value of `length` bytes may grow by `additional_bytes` bytes.
 ///
 /// # Errors
-/// Returns [`RangeError::TooLong`] if the result would exceed `longest` bytes.
-pub fn check_append_length(length: usize, more: usize, longest: usize) -> Result<(), RangeError> {
-    match length.checked_add(more) {
-        Some(total) if total <= longest => Ok(()),
+/// Returns [`RangeError::TooLong`] if the result would exceed `max_length` bytes.
+pub fn check_append_length(
+    length: usize,
+    additional_bytes: usize,
+    max_length: usize,
+) -> Result<(), RangeError> {
+    match length.checked_add(additional_bytes) {
+        Some(total) if total <= max_length => Ok(()),
         _ => Err(RangeError::TooLong),
     }
 }

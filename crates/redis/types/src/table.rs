@@ -56,9 +56,9 @@ pub struct InsertionOrderedMap<T> {
 }
 
 impl<T: Copy> InsertionOrderedMap<T> {
-    /// Creates a table with no rows and capacity for `length` elements, whose buffer starts as a
+    /// Creates a table with no rows and capacity for `capacity` elements, whose buffer starts as a
     /// copy of `bytes`.
-    pub fn with_buffer(bytes: &[u8], length: usize) -> InsertionOrderedMap<T> {
+    pub fn with_buffer(bytes: &[u8], capacity: usize) -> InsertionOrderedMap<T> {
         // Reserve some slack, because most commands add an element or two.
         let mut copy = Vec::with_capacity(bytes.len() + 128);
         copy.extend_from_slice(bytes);
@@ -66,7 +66,7 @@ impl<T: Copy> InsertionOrderedMap<T> {
             bytes: copy,
             // Cap the capacity at the input length, so that a corrupt count cannot cause a huge
             // allocation.
-            rows: Vec::with_capacity(length.min(bytes.len()) + 2),
+            rows: Vec::with_capacity(capacity.min(bytes.len()) + 2),
             removed: 0,
             was_searched: false,
             index: None,

@@ -193,7 +193,7 @@ impl ExpireCondition {
     }
 
     /// Returns whether the condition allows replacing the key's `current` deadline with `deadline`.
-    /// For `GT` and `LT`, no deadline counts as infinitely late.
+    /// For `GT` and `LT`, a key without a deadline is treated as having an infinitely late one.
     pub fn allows_update(self, deadline: i64, current: Option<i64>) -> bool {
         let presence = match self.presence {
             None => true,

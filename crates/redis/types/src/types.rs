@@ -27,8 +27,8 @@ pub trait Collection: Default {
     const TYPE: ValueType;
     /// The part of a large collection that holds its elements, as opposed to a secondary index.
     const MAIN: CollectionPart = CollectionPart::Names;
-    /// The last part that [`gather`](Collection::gather) must read. It differs from the main part
-    /// for hashes, which store expiring fields separately.
+    /// The last part that [`gather`](Collection::gather) must read. This is `MAIN` for all
+    /// collections except hashes, which store their expiring fields in a separate part.
     const LAST: CollectionPart = Self::MAIN;
 
     /// Decodes a packed collection. Returns `None` if it is malformed.
@@ -44,8 +44,8 @@ pub trait Collection: Default {
         None
     }
 
-    /// Returns the compact encoding state to store in the collection's metadata, or `None` unless
-    /// Redis would use a listpack or intset for it.
+    /// Returns the compact encoding state to store in the collection's metadata. Returns `None` if
+    /// Redis would not encode the collection as a listpack or an intset.
     fn compact(&self) -> Option<CompactState> {
         None
     }
@@ -85,8 +85,8 @@ pub trait RedisConvertible: Collection {
 
     fn into_object(self) -> Object;
 
-    /// Converts an object that [`validity::validate_object`] has accepted. Returns `None` if it has another
-    /// type.
+    /// Converts an object that [`validity::validate_object`] has accepted. Returns `None` if it has
+    /// another type.
     fn from_object(object: Object) -> Option<Self>;
 
     /// Validates a collection decoded from untrusted bytes and returns the collection to store.
@@ -111,8 +111,11 @@ pub struct ValueSplitOutcome {
 }
 
 impl ValueSplitOutcome {
-    pub fn new(scattered: ElementSplitStatus, end: Option<UnixMillis>) -> ValueSplitOutcome {
-        ValueSplitOutcome { scattered, compact: None, end, header: None }
+    pub fn new(
+        split_status: ElementSplitStatus,
+        last_expiry: Option<UnixMillis>,
+    ) -> ValueSplitOutcome {
+        ValueSplitOutcome { scattered: split_status, compact: None, end: last_expiry, header: None }
     }
 
     /// Splits a collection into elements, passing each to `put`.
@@ -151,8 +154,8 @@ fn collection(value_type: ValueType) -> Option<&'static CollectionFunctions> {
     }
 }
 
-/// Returns the type-specific functions for a single-record value, or `None` for a root or an
-/// unknown type.
+/// Returns the type-specific functions for a value stored in a single record. Returns `None` if the
+/// type is unknown, or if the record holds only the metadata of a large value.
 fn functions(tag: ValueTag, bytes: &[u8]) -> Option<&'static TypeFunctions> {
     ValueType::from_record(tag, bytes)
         .filter(|_| !is_root(tag))
@@ -223,7 +226,8 @@ pub fn split_into_elements(
     }
 }
 
-/// Returns the range of parts that contains each element of a large value exactly once.
+/// Returns the range of `CollectionPart`s to scan in order to visit each element of a large value
+/// exactly once.
 pub fn primary_part_range(value_type: ValueType) -> Option<PrimaryPartRange> {
     match value_type {
         ValueType::String => Some(PrimaryPartRange::only(CollectionPart::Chunks)),
@@ -232,9 +236,9 @@ pub fn primary_part_range(value_type: ValueType) -> Option<PrimaryPartRange> {
     }
 }
 
-/// Packs a large collection into a single value from the ordered `elements` of its
-/// [main parts](primary_part_range). Returns `None` if they are malformed. Module types also need their
-/// root, so use [`ModuleValueHeader::pack_from_chunks`] for them.
+/// Packs a large collection into a single value from the ordered `elements` of its [main
+/// parts](primary_part_range). Returns `None` if the elements are malformed. Packing a module value
+/// also requires its root record, so use [`ModuleValueHeader::pack_from_chunks`] for module types.
 pub fn pack_elements(
     value_type: ValueType,
     elements: &mut dyn Iterator<Item = Element>,
@@ -286,8 +290,9 @@ pub fn pack(object: Object) -> Result<(ValueTag, Vec<u8>), ValueValidationError>
 const HASH_TAG: ValueTag = ValueType::Hash.tag();
 const HASH_ROOT_TAG: ValueTag = ValueType::Hash.root_tag();
 
-/// Returns a key's own deadline, given its value and its record's expiration time. The two can
-/// differ because a hash's record expires early when its last field does.
+/// Returns a key's own deadline, given its value and its record's expiration time. The key's
+/// deadline can differ from the record's, because the record of a hash expires as soon as the last
+/// field expires.
 #[inline]
 pub fn key_deadline(
     tag: ValueTag,
@@ -309,8 +314,9 @@ pub fn field_deadlines(tag: ValueTag, bytes: &[u8], now: UnixMillis) -> Vec<Unix
     if tag == HASH_TAG { hash::field_deadlines(bytes, now) } else { Vec::new() }
 }
 
-/// For a hash whose fields all expire, returns the record's bytes and expiration time. Returns
-/// `None` for any other value, whose record expires with its key.
+/// If the value is a hash in which every field has a deadline, returns the bytes and the expiration
+/// time of its record. Returns `None` for all other values, because their records simply expire
+/// with the key.
 #[inline]
 pub fn encode_expiring_hash(
     tag: ValueTag,

@@ -65,8 +65,8 @@ impl ValueValidationError {
     }
 }
 
-/// The error for a key whose stored value cannot be exported, because it could not be read back
-/// from any format.
+/// The error for a key that cannot be exported because its stored value is invalid. Such a value
+/// could not be imported again, whichever export format was used.
 #[derive(Debug, thiserror::Error)]
 #[error("{} has an invalid value: {defect}; {}", format_key_for_message(key), defect.remedy())]
 pub struct InvalidKey {
@@ -75,7 +75,7 @@ pub struct InvalidKey {
 }
 
 /// Formats a key for a message, as in `key "user:1"`. A long key is truncated, and bytes that are
-/// not UTF-8 are escaped as `redis-cli` reads them.
+/// not UTF-8 are escaped in the syntax that `redis-cli` accepts.
 pub fn format_key_for_message(key: &[u8]) -> String {
     const MAX_LENGTH: usize = 100;
     let (start, is_truncated) = match str::from_utf8(key) {

@@ -89,8 +89,8 @@ pub struct SyncQueue {
     rounds: Progress,
     /// Tracks the sync in progress for the watchdog, on whichever thread it runs.
     running_sync: Progress,
-    /// Bytes written since the last sync began. The watchdog allows the next sync more time the
-    /// larger this is.
+    /// Bytes written since the last sync began. The watchdog's time limit for the next sync grows
+    /// with this number.
     unsynced_bytes: AtomicU64,
     sync_size_listener: OnceLock<Box<dyn Fn(u64) + Send + Sync>>,
 }
@@ -123,8 +123,9 @@ impl SyncQueue {
         &self.running_sync
     }
 
-    /// Sets the function that is told how many bytes the running sync has to write, so that the
-    /// watchdog can give a large sync more time. Only the first call has an effect.
+    /// Registers a callback that receives the number of bytes that the current sync has to write.
+    /// This lets the watchdog allow more time for a large sync. Only the first registration has an
+    /// effect.
     pub fn set_sync_size_listener(&self, listener: impl Fn(u64) + Send + Sync + 'static) {
         self.sync_size_listener.get_or_init(|| Box::new(listener));
     }
@@ -148,8 +149,9 @@ impl SyncQueue {
             entries.operations += proposed.batch.len();
         }
         entries.waiting.push_back(entry);
-        // Read `quiet` under the lock, so that no wakeup is lost: `push_without_waking` checks the
-        // entries after decrementing it.
+        // Read `quiet` while holding the lock, so that no wakeup is lost. If it is nonzero,
+        // `push_without_waking` will see the new entry, because it checks the queue after
+        // decrementing `quiet`.
         if self.quiet.load(Ordering::Relaxed) == 0 {
             self.changed.notify_one();
         }
@@ -186,16 +188,16 @@ impl SyncQueue {
     /// Returns whether all completed batches and all writes recorded by `mark_unsynced` have been
     /// synced.
     pub fn is_synced(&self) -> bool {
-        // The order matters: `syncing` is set before `unsynced` is cleared, and `has_failed` is set
-        // before `syncing` is cleared.
+        // The flags must be read in this order. A sync sets `syncing` before it clears `unsynced`,
+        // and sets `has_failed` before it clears `syncing`.
         !self.unsynced.load(Ordering::Acquire)
             && !self.syncing.load(Ordering::Acquire)
             && !self.has_failed.load(Ordering::Acquire)
     }
 
-    /// Requests a sync of all earlier writes and waits up to `longest` for it. Returns whether they
+    /// Requests a sync of all earlier writes and waits up to `timeout` for it. Returns whether they
     /// were synced.
-    pub fn sync_now(&self, longest: Option<Duration>) -> bool {
+    pub fn sync_now(&self, timeout: Option<Duration>) -> bool {
         let mut syncs = self.syncs.lock();
         syncs.asked += 1;
         let mine = syncs.asked;
@@ -206,9 +208,9 @@ impl SyncQueue {
         drop(entries);
         let mut syncs = self.syncs.lock();
         let is_due = |syncs: &mut Syncs| syncs.done < mine;
-        match longest {
+        match timeout {
             None => self.synced.wait_while(&mut syncs, is_due),
-            Some(longest) => _ = self.synced.wait_while_for(&mut syncs, is_due, longest),
+            Some(timeout) => _ = self.synced.wait_while_for(&mut syncs, is_due, timeout),
         }
         syncs.done >= mine && !self.has_failed.load(Ordering::Acquire)
     }
@@ -381,7 +383,8 @@ impl Committer {
         Ok(())
     }
 
-    /// Fails all batches in flight, both those that were dequeued and those appended since.
+    /// Fails all in-flight batches. This includes both the batches that the committer has already
+    /// dequeued and any that were appended afterwards.
     fn fail(&self, taken: BatchNumber, error: &BatchError) {
         let queue = self.write_queues.get(self.queue_id);
         queue.fail_in_flight_batches(error);

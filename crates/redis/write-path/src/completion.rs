@@ -13,13 +13,14 @@ use super::{
 };
 
 /// Maximum number of effects reported to the observer while the queue is locked. Larger batches are
-/// reported after unlocking, because their events would stall the workers.
+/// reported after unlocking, because generating their events under the lock would stall the
+/// workers.
 const MAX_OBSERVED_UNDER_LOCK: usize = 500;
 
 impl QueueState {
-    /// Marks a batch that the log rejected as failed, and completes it after any earlier batches in
-    /// flight. If the log requires consecutive batch numbers, it is told about the skipped number
-    /// even when nothing is in flight.
+    /// Handles a batch that the log rejected. The batch is marked as failed, and completes after
+    /// any earlier batches that are in flight. A log that requires consecutive batch numbers is
+    /// told about the skipped number even when nothing is in flight.
     pub(super) fn reject_batch(&mut self, number: BatchNumber, error: BatchError) {
         self.trouble = match &error {
             BatchError::DiskFull => WriteFault::DiskFull { since: clock::monotonic_now() },

@@ -51,8 +51,8 @@ pub struct CollectionSummary {
     /// The first block of a stream, if `XADD` has read it and no entries have been removed from it
     /// since.
     pub first_block: Option<BlockSummary>,
-    /// The ID of a stored piece of a stream, such that there are no entries before it. The piece
-    /// itself may have been removed.
+    /// A lower bound on the position of a stream's first entry, given as the ID of a stored piece.
+    /// That piece may itself have been removed since.
     pub first_piece: Option<StreamId>,
     /// The estimate of a HyperLogLog, if `PFCOUNT` has computed it since the last change.
     pub cardinality: Option<u64>,
@@ -75,7 +75,8 @@ pub(super) struct UncommittedElements {
     /// The newest batch that changes any elements, which may already have completed.
     newest: BatchNumber,
 
-    /// The changes indexed in key order, or `None` until a command needs that index.
+    /// An index of the uncommitted changes, sorted by key. It is `None` until a command first needs
+    /// it.
     order: Option<SortedChangeIndex>,
     pub(super) open: OpenCollections,
 }

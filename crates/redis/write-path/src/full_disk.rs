@@ -31,8 +31,8 @@ const MAX_IN_FLIGHT: u64 = 32 << 10;
 /// A write queue's cached view of how full its disk is.
 #[derive(Default)]
 pub(crate) struct DiskState {
-    /// How full the disk was when the open batch accepted its first command. This applies to every
-    /// command in the batch.
+    /// How full the disk was when the open batch accepted its first command. The same value is used
+    /// for all later commands in the batch.
     of_open_batch: Option<DiskFullness>,
     /// Monotonic timestamp at which writes started waiting for compaction.
     backlogged_since: Option<Duration>,
@@ -141,7 +141,8 @@ impl QueueState {
         self.disk.of_open_batch = None;
     }
 
-    /// Returns the state of the disk that applies to the open batch, which is being proposed.
+    /// Returns the disk fullness recorded for the open batch and clears it, or checks the disk if
+    /// none was recorded. This is called when the batch is proposed.
     pub(super) fn take_disk_state(&mut self) -> DiskFullness {
         self.disk.of_open_batch.take().unwrap_or_else(|| self.check_disk())
     }

@@ -103,8 +103,8 @@ const DISK_FULL_PAUSE: Duration = Duration::from_millis(100);
 /// because a batch can complete synchronously under the queue's lock, which sends no notification.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(1);
 
-/// How long a task may block its thread on the queue's lock before the thread's other tasks are
-/// moved elsewhere.
+/// How long an async task may block while waiting for the queue's lock. After that, the other tasks
+/// on its thread are moved to another thread.
 const BLOCKING_WAIT: Duration = Duration::from_millis(10);
 
 /// Evaluates and proposes the writes of one shard. It is shared by all workers.
@@ -156,13 +156,14 @@ pub struct QueueState {
 /// The state of the group commit delay.
 ///
 /// Clients that have just received a reply are likely to write again soon. While no batch is in
-/// flight, the open batch waits for those writes, for at most the
-/// [`group_commit_delay`](aryavarth::group_commit_delay) of the previous batch.
+/// flight, the open batch is held back to collect those writes. The wait is limited to the
+/// [`group_commit_delay`](aryavarth::group_commit_delay), which is derived from the previous batch.
 #[derive(Clone, Copy, Debug, Default)]
 struct Gathering {
     /// Number of operations to wait for before proposing the open batch.
     expected: usize,
-    /// Monotonic deadline after which the open batch is proposed regardless.
+    /// The monotonic time at which the open batch is proposed, even if it has fewer than `expected`
+    /// operations.
     until: Duration,
 }
 
@@ -307,29 +308,29 @@ impl WriteQueue {
         proposed
     }
 
-    /// Returns whether a long proposal is in progress, in which case threads that serve other
-    /// clients should not wait for the lock.
+    /// Returns whether a slow proposal is in progress. If so, threads that also serve other clients
+    /// should not wait for this queue's lock.
     #[inline]
     pub fn is_slow_proposal_running(&self) -> bool {
         self.long_proposals.load(Ordering::Acquire) > 0
     }
 
-    /// Blocks until `is_met` returns `true`, and returns the locked queue. Must not be called on a
-    /// worker thread.
+    /// Blocks until `condition` returns `true`, and returns the locked queue. Must not be called on
+    /// a worker thread.
     pub fn lock_when(
         &self,
-        mut is_met: impl FnMut(&mut QueueState) -> bool,
+        mut condition: impl FnMut(&mut QueueState) -> bool,
     ) -> MutexGuard<'_, QueueState> {
         let mut state = self.lock();
-        while !is_met(&mut state) {
+        while !condition(&mut state) {
             self.changed.wait_for(&mut state, RECHECK_INTERVAL);
         }
         state
     }
 
     /// Removes a write lock, and wakes the threads that wait for it.
-    pub fn remove_key_lock(&self, locked: &Arc<LockedKeySet>) {
-        self.lock().locks.remove(locked);
+    pub fn remove_key_lock(&self, key_set: &Arc<LockedKeySet>) {
+        self.lock().locks.remove(key_set);
         self.changed.notify_all();
     }
 
@@ -370,8 +371,8 @@ impl WriteQueue {
         until
     }
 
-    /// Records that one batch in flight has failed, which dooms all batches computed from it. The
-    /// log must still complete the batch afterwards.
+    /// Records that an in-flight batch has failed. All later batches that depend on its writes will
+    /// fail too. The log must still report the failed batch as completed afterwards.
     pub fn on_batch_rejected(&self, number: BatchNumber, error: BatchError) {
         self.lock().chain_state = ChainState::Broken;
         self.outcomes.fail(number..=number, &error);
@@ -489,11 +490,11 @@ impl QueueState {
         None
     }
 
-    /// Calls `show` for every uncommitted effect, oldest first.
-    pub fn for_each_uncommitted_write(&self, mut show: impl FnMut(Operation<'_>)) {
+    /// Calls `visit` for every uncommitted effect, oldest first.
+    pub fn for_each_uncommitted_write(&self, mut visit: impl FnMut(Operation<'_>)) {
         let flying = self.in_flight.iter().map(|batch| &*batch.proposed.batch);
         for batch in flying.chain([&self.open.batch]) {
-            batch.operations().for_each(&mut show);
+            batch.operations().for_each(&mut visit);
         }
     }
 
@@ -514,9 +515,14 @@ impl QueueState {
     /// Notifies watches and blocked clients that `key` was written. Must be called even if only
     /// elements of its collection changed.
     #[inline]
-    pub fn notify_key_written(&mut self, keyspace: KeyspaceNumber, key: &[u8], change: WakeReason) {
+    pub fn notify_key_written(
+        &mut self,
+        keyspace: KeyspaceNumber,
+        key: &[u8],
+        wake_reason: WakeReason,
+    ) {
         self.watches.record_write(keyspace, key);
-        self.waiters.mark_key_ready(keyspace, key, change);
+        self.waiters.mark_key_ready(keyspace, key, wake_reason);
     }
 
     /// Returns the error with which a command that adds data would currently fail, if any.

@@ -37,7 +37,7 @@ impl DurabilityPolicy {
         }
     }
 
-    /// Changes the policy, starting with the next batch.
+    /// Changes the durability policy. The change takes effect with the next batch.
     pub fn set(&self, durability: Durability) {
         self.0.store(encode(durability), Ordering::Relaxed);
     }

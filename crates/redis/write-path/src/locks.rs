@@ -78,8 +78,8 @@ struct Lock {
 #[derive(Debug, Default)]
 pub struct KeyLocks {
     locks: Vec<Lock>,
-    /// Whether a command is waiting for several locks. To avoid starving it, no new lock is granted
-    /// until those are removed.
+    /// Whether a command is waiting for several locks to be released. To avoid starving that
+    /// command, no new lock is granted in the meantime.
     are_draining: bool,
 }
 
@@ -130,8 +130,9 @@ impl KeyLocks {
         for lock in self.locks.iter_mut().filter(is_in_the_way) {
             (lock.is_awaited, count) = (true, count + 1);
         }
-        // A command that waits for several locks could starve if one of its keys is always locked
-        // again before the others are free. Stop granting new locks in that case.
+        // A command that waits for several locks could starve, because other commands might keep
+        // relocking one of its keys before the rest are free. To prevent this, stop granting new
+        // locks.
         self.are_draining |= count > 1;
         count > 0
     }
@@ -153,11 +154,11 @@ impl KeyLocks {
     }
 
     /// Enqueues a lock request, and returns the locks that are ahead of it.
-    pub fn request_lock(&mut self, locked: &Arc<LockedKeySet>) -> Vec<Arc<LockedKeySet>> {
+    pub fn request_lock(&mut self, key_set: &Arc<LockedKeySet>) -> Vec<Arc<LockedKeySet>> {
         let earlier = self.locks.iter().map(|lock| Arc::clone(&lock.locked)).collect();
-        let locked = Arc::clone(locked);
+        let key_set = Arc::clone(key_set);
         self.locks.push(Lock {
-            locked,
+            locked: key_set,
             is_held: false,
             is_busy: false,
             is_awaited: false,
@@ -166,12 +167,13 @@ impl KeyLocks {
         earlier
     }
 
-    pub fn contains(&mut self, locked: &Arc<LockedKeySet>) -> bool {
-        self.get_mut(locked).is_some()
+    pub fn contains(&mut self, key_set: &Arc<LockedKeySet>) -> bool {
+        self.get_mut(key_set).is_some()
     }
 
-    /// Grants a lock unless a command is waiting for several locks, and returns whether it was
-    /// granted. The earlier locks that conflict with it must have been removed.
+    /// Tries to grant a lock, and returns whether it was granted. No lock is granted while a
+    /// command is waiting for several locks. Any earlier locks that conflict with this one must
+    /// already have been removed.
     pub fn try_grant(&mut self, locked: &Arc<LockedKeySet>) -> bool {
         let may_grant = !self.are_draining;
         if may_grant && let Some(lock) = self.get_mut(locked) {
@@ -180,8 +182,8 @@ impl KeyLocks {
         may_grant
     }
 
-    /// Marks the held locks as [busy](KeyLocks::is_held_by_busy_script) until they are released. The caller must
-    /// hold the lock on all keys.
+    /// Marks the held locks as [busy](KeyLocks::is_held_by_busy_script) until they are released.
+    /// The caller must hold the lock on all keys.
     pub fn mark_held_by_busy_script(&mut self) {
         self.locks.iter_mut().for_each(|lock| lock.is_busy = lock.is_held);
     }
@@ -194,22 +196,22 @@ impl KeyLocks {
     }
 
     /// Extends a lock to cover a newly created collection.
-    pub fn add_collection(&mut self, locked: &Arc<LockedKeySet>, id: CollectionId) {
-        if let Some(Lock { collections: Some(ids), .. }) = self.get_mut(locked) {
+    pub fn add_collection(&mut self, key_set: &Arc<LockedKeySet>, id: CollectionId) {
+        if let Some(Lock { collections: Some(ids), .. }) = self.get_mut(key_set) {
             ids.push(id);
         }
     }
 
-    /// Releases a lock so that commands can write its keys, and returns whether any were waiting.
-    /// Later lock requests keep waiting until it is removed.
+    /// Releases a lock so that commands can write its keys, and returns whether any commands were
+    /// waiting for it. Later lock requests keep waiting until the released lock is removed.
     pub fn release(&mut self, locked: &Arc<LockedKeySet>) -> bool {
         self.get_mut(locked)
             .is_some_and(|lock| std::mem::take(&mut lock.is_held) && lock.is_awaited)
     }
 
     /// Removes a released lock, so that later ones can be granted.
-    pub fn remove(&mut self, locked: &Arc<LockedKeySet>) {
-        self.locks.retain(|lock| !Arc::ptr_eq(&lock.locked, locked));
+    pub fn remove(&mut self, key_set: &Arc<LockedKeySet>) {
+        self.locks.retain(|lock| !Arc::ptr_eq(&lock.locked, key_set));
         self.are_draining &= self.locks.iter().any(|lock| lock.is_awaited);
     }
 }

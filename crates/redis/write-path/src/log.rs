@@ -12,7 +12,7 @@ use super::{BatchError, BatchNumber};
 pub struct ProposedBatch {
     /// The batch's sequence number within its queue.
     pub number: BatchNumber,
-    /// The effects to commit. There is always at least one.
+    /// The writes to commit. The batch is never empty.
     pub batch: Arc<WriteBatch>,
     /// Identifies the chain of earlier batches whose writes this batch depends on. If the log
     /// rejects a batch, it uses this to reject the dependent batches too.
@@ -38,7 +38,7 @@ pub enum ProposalStatus {
 /// Whether a log tolerates gaps in the batch numbers that it receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchNumbering {
-    /// The log needs only the numbers of accepted batches.
+    /// The log tolerates gaps, so it does not need to be told about rejected batches.
     WithGaps,
     /// The log needs every batch number, so rejected batches are reported through `complete_after`.
     WithoutGaps,

@@ -89,8 +89,8 @@ impl LogMetrics {
         self.batch_bytes.record(batch.bytes());
     }
 
-    pub fn record_sync<T, E>(&self, took: Duration, result: &Result<T, E>) {
-        self.sync_micros.record(took.as_micros() as u64);
+    pub fn record_sync<T, E>(&self, elapsed: Duration, result: &Result<T, E>) {
+        self.sync_micros.record(elapsed.as_micros() as u64);
         if result.is_err() {
             self.failed_syncs.fetch_add(1, Ordering::Relaxed);
         }

@@ -24,18 +24,18 @@ pub enum BatchAnnotation {
     /// A keyspace event to publish once the batch commits.
     Event { class: KeyEvents, event: &'static str, database: Database, key: Box<[u8]> },
     /// Elements of the large collection at this key changed, but the key's own record did not. This
-    /// is recorded only while the observer wants all changes.
+    /// is recorded only while the observer is subscribed to all changes.
     Changed { keyspace: KeyspaceNumber, key: Box<[u8]> },
     /// Identifies a client that wrote the key and does not want to be notified of its own write.
     Author { client: ClientId, key: Box<[u8]> },
     /// The commands that reproduce a change on a replica. `operations` is the number of batch
     /// operations that preceded them.
     Described { keyspace: KeyspaceNumber, commands: EncodedCommands, operations: usize },
-    /// Marks a batch operation as covered by the replication commands in a `Described` note, so
-    /// that it is not replicated separately.
-    Covered { operation: usize },
-    /// Marks a [`BatchAnnotation::Changed`] as covered by the replication commands in a `Described` note,
+    /// Marks a batch operation as covered by the replication commands in a `Described` annotation,
     /// so that it is not replicated separately.
+    Covered { operation: usize },
+    /// Marks a [`BatchAnnotation::Changed`] as covered by the replication commands in a `Described`
+    /// annotation, so that it is not replicated separately.
     CoveredElements,
     /// A change cannot be expressed as commands, so replicas need a new snapshot.
     Undescribed,
@@ -48,7 +48,8 @@ pub enum BatchAnnotation {
 pub enum ReplicaSignal {
     /// The signal changes no data, as with `PING` and `PUBLISH`.
     Message,
-    /// The signal modifies the replica, so `WAIT` waits for it.
+    /// The signal changes the replica's data, so `WAIT` must wait until the replica has received
+    /// it.
     Change,
     /// From this point on, the change stream records replication offsets. New offsets start after
     /// `offset`.
@@ -87,7 +88,7 @@ impl EncodedCommands {
 }
 
 impl BatchAnnotation {
-    /// Returns the memory used by the note, in bytes.
+    /// Returns the memory used by this annotation, in bytes.
     pub fn size(&self) -> usize {
         let owned = match self {
             BatchAnnotation::Event { key, .. }
@@ -113,8 +114,9 @@ pub trait Observer: Send + Sync {
 /// Adds change stream records to a batch, so that they commit atomically with the changes that they
 /// describe.
 pub trait ChangeRecorder: Send + Sync {
-    /// Adds the records to `batch` just before it is proposed, with its queue locked. `in_flight`
-    /// is the newest uncommitted effect on the head of the shard's change stream.
+    /// Adds the change stream records to `batch`. This is called just before the batch is proposed,
+    /// while its write queue is locked. `in_flight` is the newest uncommitted write to the head
+    /// record of the shard's change stream.
     fn record(
         &self,
         shard: ShardId,
@@ -127,13 +129,13 @@ pub trait ChangeRecorder: Send + Sync {
     fn committed(&self);
 }
 
-/// Adds a record to each batch that identifies which writes the store will contain once the batch
-/// commits. Both methods are called with the queue locked.
+/// Adds a marker record to each batch. The marker identifies the writes that the store will contain
+/// once the batch commits. Both methods are called with the write queue locked.
 pub trait BatchMarkerWriter: Send + Sync {
     /// Called before a batch is proposed, after the [`ChangeRecorder`]. May add one operation.
     fn stamp(&self, batch: &mut WriteBatch);
 
-    /// Called when the log has accepted or rejected the batch that was last stamped.
+    /// Called when the log has accepted or rejected the batch that was last passed to `stamp`.
     fn proposed(&self, outcome: Result<(), &BatchError>);
 }
 
@@ -145,7 +147,8 @@ pub struct WriteObservers {
     /// The `notify-keyspace-events` setting, as a bitset.
     events: AtomicU16,
     observer: OnceLock<Weak<dyn Observer>>,
-    /// Whether the replication feed is enabled. It is only enabled while no write is in flight.
+    /// Whether the replication feed is enabled. The feed is only ever switched on at a moment when
+    /// no write is in flight.
     is_feed_on: AtomicBool,
     /// The replication feed, which receives each batch while its queue is locked.
     feed: OnceLock<Weak<dyn Observer>>,
@@ -186,9 +189,9 @@ impl WriteObservers {
         let _ = self.observer.set(observer);
     }
 
-    /// Sets whether the observer is notified of every batch, including those without notes.
-    pub fn set_observes_all_batches(&self, yes: bool) {
-        self.wants_all.store(yes, Ordering::Release);
+    /// Sets whether the observer is notified of every batch, including those without annotations.
+    pub fn set_observes_all_batches(&self, enabled: bool) {
+        self.wants_all.store(enabled, Ordering::Release);
     }
 
     /// Returns whether the observer wants to be notified of every batch.
@@ -198,8 +201,8 @@ impl WriteObservers {
     }
 
     #[inline]
-    pub(super) fn should_notify(&self, notes: &[BatchAnnotation]) -> bool {
-        !notes.is_empty() || self.observes_all_batches()
+    pub(super) fn should_notify(&self, annotations: &[BatchAnnotation]) -> bool {
+        !annotations.is_empty() || self.observes_all_batches()
     }
 
     /// Registers the replication feed. Call this only once.
@@ -208,8 +211,8 @@ impl WriteObservers {
         let _ = self.feed.set(feed);
     }
 
-    pub fn set_replication_feed_enabled(&self, yes: bool) {
-        self.is_feed_on.store(yes, Ordering::Release);
+    pub fn set_replication_feed_enabled(&self, enabled: bool) {
+        self.is_feed_on.store(enabled, Ordering::Release);
     }
 
     #[inline]
@@ -223,10 +226,10 @@ impl WriteObservers {
         let _ = self.recorder.set(recorder);
     }
 
-    /// Registers the stamper. Call this once, before the first write.
-    pub fn set_batch_marker_writer(&self, stamper: Arc<dyn BatchMarkerWriter>) {
-        // If a stamper is already registered, keep it.
-        let _ = self.stamper.set(stamper);
+    /// Registers the batch marker writer. Call this once, before the first write.
+    pub fn set_batch_marker_writer(&self, marker_writer: Arc<dyn BatchMarkerWriter>) {
+        // If a marker writer is already registered, keep it.
+        let _ = self.stamper.set(marker_writer);
     }
 
     /// Starts describing changes for the change stream recorder. Call this before the first write.
@@ -246,20 +249,24 @@ impl WriteObservers {
 
     /// Passes a committed batch to the replication feed and wakes the change stream's consumers.
     /// The queue must be locked.
-    pub(super) fn send_to_replication_feed(&self, batch: &WriteBatch, notes: &[BatchAnnotation]) {
+    pub(super) fn send_to_replication_feed(
+        &self,
+        batch: &WriteBatch,
+        annotations: &[BatchAnnotation],
+    ) {
         if self.is_recording_changes() {
             self.recorder.get().iter().for_each(|recorder| recorder.committed());
         }
         if self.is_replication_feed_enabled()
             && let Some(feed) = self.feed.get().and_then(Weak::upgrade)
         {
-            feed.committed(batch, notes);
+            feed.committed(batch, annotations);
         }
     }
 
-    pub(super) fn notify_committed(&self, batch: &WriteBatch, notes: &[BatchAnnotation]) {
+    pub(super) fn notify_committed(&self, batch: &WriteBatch, annotations: &[BatchAnnotation]) {
         if let Some(observer) = self.observer.get().and_then(Weak::upgrade) {
-            observer.committed(batch, notes);
+            observer.committed(batch, annotations);
         }
     }
 }

@@ -26,7 +26,8 @@ const MAX_DESCRIBED: usize = 256 << 20;
 pub struct Savepoint {
     /// Number of operations in the batch when the savepoint was taken.
     pub operations: usize,
-    /// Number of operations that were protected from replacement before this savepoint.
+    /// Number of operations at the start of the batch that later writes could not replace, as it
+    /// was before this savepoint was taken.
     fixed: usize,
     notes: usize,
     described: usize,
@@ -110,8 +111,9 @@ impl QueueState {
         })
     }
 
-    /// Returns the index, at or after `first`, of an operation that writing `length` bytes to `key`
-    /// can replace in place.
+    /// Looks for an operation in the open batch that can be replaced in place by a new write of
+    /// `length` bytes to `key`, and returns its index. Operations before index `first` are not
+    /// considered.
     fn replaced(
         &mut self,
         first: usize,
@@ -147,8 +149,8 @@ impl QueueState {
     }
 
     /// Adds notifications about the last effect, which are sent once it is committed.
-    pub fn add_annotations(&mut self, notes: impl IntoIterator<Item = BatchAnnotation>) {
-        self.open.notes.extend(notes);
+    pub fn add_annotations(&mut self, annotations: impl IntoIterator<Item = BatchAnnotation>) {
+        self.open.notes.extend(annotations);
     }
 
     /// Returns the notes attached to the open batch.
@@ -193,8 +195,9 @@ impl QueueState {
         self.open.notes.push(BatchAnnotation::CoveredElements);
     }
 
-    /// Attaches replication commands for a change that writes nothing, such as an expiry. They are
-    /// ordered after all uncommitted changes, and the caller must flush the queue.
+    /// Attaches replication commands for a change that writes nothing, such as an expiry. The
+    /// commands are replicated after all changes that are still uncommitted. The caller must flush
+    /// the write queue afterwards.
     pub fn replicate_without_write(&mut self, keyspace: KeyspaceNumber, commands: EncodedCommands) {
         if self.open.batch.is_empty() && self.observed.is_recording_changes() {
             // An empty batch is never proposed, so add a placeholder to ensure that the change is
@@ -212,20 +215,21 @@ impl QueueState {
         }
     }
 
-    /// Starts the open batch, which must be empty, with a placeholder for the head of the change
-    /// stream. The recorder later adds the real head, creating a new stream if necessary.
+    /// Adds a placeholder for the change stream's head record to the open batch, which must be
+    /// empty. The change recorder later adds the real head record, creating a new stream if
+    /// necessary.
     pub fn stage_change_stream_head(&mut self) {
         debug_assert!(self.open.batch.is_empty());
         let head = change_stream_head_key(self.queue_id.shard());
         self.open.batch.in_keyspace(CHANGES.number).remove(head);
     }
 
-    /// Proposes the open batch, followed by a batch that contains only `notes` and the head of the
-    /// change stream.
-    pub fn propose_change_stream_head(&mut self, notes: Vec<BatchAnnotation>) -> BatchId {
+    /// Proposes the open batch, followed by a batch that contains only `annotations` and the head
+    /// of the change stream.
+    pub fn propose_change_stream_head(&mut self, annotations: Vec<BatchAnnotation>) -> BatchId {
         let mut batch = WriteBatch::new();
         batch.in_keyspace(CHANGES.number).remove(change_stream_head_key(self.queue_id.shard()));
-        self.propose_with_annotations(batch, notes)
+        self.propose_with_annotations(batch, annotations)
     }
 
     /// Creates a savepoint at the end of the open batch, and protects the earlier operations from
@@ -236,15 +240,15 @@ impl QueueState {
         savepoint
     }
 
-    /// Releases the newest savepoint, so that later changes may again replace the operations before
-    /// it.
+    /// Releases the newest savepoint. Operations that were added before the savepoint can then be
+    /// replaced by later changes again.
     pub fn release_savepoint(&mut self, savepoint: Savepoint) {
         self.open.fixed = self.open.fixed.min(savepoint.fixed);
     }
 
     /// Marks the start of a request, before its first write. Unlike a
-    /// [`savepoint`](QueueState::savepoint), this still lets the request replace earlier changes to
-    /// elements.
+    /// [`savepoint`](QueueState::savepoint), the mark does not prevent the request from replacing
+    /// element changes that earlier requests added to the open batch.
     #[inline]
     pub fn begin_request(&mut self) -> RequestSavepoint {
         self.open.before_request = self.open.batch.len();

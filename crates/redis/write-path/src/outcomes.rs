@@ -61,7 +61,8 @@ pub enum BatchError {
 }
 
 impl BatchError {
-    /// Returns the error to report for later writes that fail because of this failure.
+    /// Converts this error into the one that later writes report when they fail as a consequence of
+    /// it.
     pub fn into_subsequent_write_error(self) -> BatchError {
         match self {
             BatchError::Unknown(cause) => BatchError::Fenced(cause),
@@ -166,7 +167,8 @@ mod tests {
         let outcomes = BatchOutcomes::default();
         outcomes.complete(BatchNumber(4));
         assert_eq!(outcomes.batch_error(BatchNumber(4)), None);
-        // Batch 6 was rejected before the batches around it failed, and must keep its own error.
+        // Batch 6 is rejected first. When batches 5 to 7 later fail together, batch 6 must keep its
+        // original error.
         outcomes.fail(BatchNumber(6)..=BatchNumber(6), &BatchError::DiskFull);
         let lost = BatchError::Unknown("the sync failed".to_owned());
         outcomes.fail(BatchNumber(5)..=BatchNumber(7), &lost);

@@ -75,8 +75,9 @@ impl Overlay {
         self.indexed = batch.len();
     }
 
-    /// Returns the slot that holds `key`, or the vacant slot where it belongs. The keyspace is not
-    /// hashed, so equal keys in different keyspaces only cost a few extra probes.
+    /// Returns the slot that holds `key`, or the vacant slot where it belongs. The hash does not
+    /// include the keyspace. Equal keys in different keyspaces therefore collide, but that only
+    /// costs a few extra probes.
     fn slot(&self, batch: &WriteBatch, keyspace: KeyspaceNumber, key: &[u8]) -> usize {
         let mask = self.slots.len() - 1;
         let mut slot = xxh3_64(key) as usize & mask;

@@ -11,14 +11,15 @@ use aryavarth_topology::Backpressure;
 
 use super::{CompletedBatches, QueueState};
 
-/// Maximum time for which the open batch is held back, because a leadership transfer has to wait
-/// for it. During a longer pause, no commands are accepted.
+/// Maximum time for which the open batch is held back. The time is limited because a leadership
+/// transfer has to wait for that batch. If backpressure requires a longer pause, no commands are
+/// accepted during it.
 const MAX_HOLD: Duration = Duration::from_secs(2);
 
 /// The backpressure limits computed when the last batch completed.
 #[derive(Default)]
 pub(crate) struct BackpressureLimits {
-    /// Maximum size of the open batch, as a number of effects and a number of bytes.
+    /// Maximum size of the open batch, as a number of operations and a number of bytes.
     max_batch: Option<(usize, u64)>,
     /// Monotonic timestamp at which the current pause ends.
     paused_until: Option<Duration>,
@@ -34,8 +35,8 @@ impl BackpressureLimits {
 }
 
 impl QueueState {
-    /// Recomputes the limits after batches have completed, and returns the time until which the
-    /// open batch must wait.
+    /// Recomputes the backpressure limits after batches have completed. Returns the time before
+    /// which the open batch must not be proposed, if any.
     pub(super) fn update_backpressure(&mut self, completed: &CompletedBatches) -> Option<Duration> {
         let backpressure = self.log.backpressure();
         let start = self.pacing.paused_until.unwrap_or_default().max(completed.proposed_at);

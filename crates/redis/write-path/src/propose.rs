@@ -18,14 +18,14 @@ use super::{
 const MAX_BATCH_EFFECTS: usize = 8192;
 /// Size in bytes at which the open batch is proposed, even if more commands are waiting.
 const MAX_BATCH_BYTES: u64 = 2 << 20;
-/// Number of in-memory copies of each replication command: one in a `BatchAnnotation`, one in a change
-/// stream record, and one in the batch.
+/// Number of in-memory copies of each replication command: one in a `BatchAnnotation`, one in a
+/// change stream record, and one in the batch.
 const DESCRIPTION_COPIES: u64 = 3;
-/// Number of bytes in flight at which a queue temporarily stops accepting writes, because effects
-/// stay in memory until their batch completes.
+/// A queue temporarily stops accepting writes once this many bytes are in flight. This bounds
+/// memory usage, because writes stay in memory until their batch completes.
 const MAX_IN_FLIGHT: u64 = 256 << 20;
-/// How long each command gets its own batch after a batch was rejected, because a single command
-/// may have been the cause.
+/// After a batch is rejected, each command is proposed in a separate batch for this long, because a
+/// single command may have caused the rejection.
 const SINGLE_COMMAND_PERIOD: Duration = Duration::from_secs(1);
 
 impl QueueState {
@@ -44,14 +44,14 @@ impl QueueState {
             || self.single_until > Duration::ZERO && clock::monotonic_now() < self.single_until
     }
 
-    /// Returns whether too much is in flight to accept more writes. `share` returns this queue's
-    /// memory allowance in bytes.
+    /// Returns whether too much is in flight to accept more writes. `memory_allowance` returns this
+    /// queue's memory allowance in bytes.
     #[inline]
-    pub fn is_full(&mut self, share: impl FnOnce() -> usize) -> bool {
+    pub fn is_full(&mut self, memory_allowance: impl FnOnce() -> usize) -> bool {
         self.should_throttle()
             || self.must_wait_for_disk_space()
             || (self.bytes_in_flight >= MAX_BATCH_BYTES
-                && self.bytes_in_flight >= MAX_IN_FLIGHT.min(share() as u64))
+                && self.bytes_in_flight >= MAX_IN_FLIGHT.min(memory_allowance() as u64))
     }
 
     /// Proposes the open batch unless it is worth waiting for more writes. A deferred batch is
@@ -79,8 +79,8 @@ impl QueueState {
         }
     }
 
-    /// After batches have completed, either proposes the open batch or returns the deadline until
-    /// which it waits for more writes.
+    /// Decides when to propose the open batch, now that earlier batches have completed. Either
+    /// proposes it immediately, or returns a deadline until which it should collect more writes.
     pub(super) fn schedule_next_proposal(
         &mut self,
         completed: &CompletedBatches,
@@ -97,14 +97,15 @@ impl QueueState {
             self.gathering = Gathering { expected, until: now + timeout };
             return Some(self.gathering.until);
         }
-        // Clear any earlier deadline, because nothing will check it any more.
+        // Clear any earlier group commit deadline, because it will no longer be checked.
         self.gathering = Gathering::default();
         self.flush();
         None
     }
 
-    /// Proposes the open batch. Call this between commands and without holding a store reader,
-    /// because on a full disk it first frees space, which waits for all readers.
+    /// Proposes the open batch. Call this between commands, and do not hold a store reader. If the
+    /// disk is full, this method first frees space, which requires waiting for all readers to
+    /// finish.
     pub fn propose_now(&mut self) {
         self.propose_open_batch();
     }
@@ -120,8 +121,8 @@ impl QueueState {
         }
         let number = self.open.number;
         self.propose_open_batch();
-        // This only sees an immediate rejection, because a batch in flight cannot fail while the
-        // queue is locked.
+        // This reports an error only if the log rejected the batch immediately. A batch that is in
+        // flight cannot fail while the queue is locked.
         self.outcomes.batch_error(number).map_or(Ok(()), Err)
     }
 
@@ -177,15 +178,16 @@ impl QueueState {
             if batch.len() > operations
                 && batch.operation(batch.len() - 1).keyspace != CHANGES.number
             {
-                // Adding the change stream records moved the last operation, so saved indexes into
-                // the batch are stale.
+                // The batch's last operation was moved behind the change stream records that were
+                // just added, so any saved operation indexes are now stale.
                 overlay.clear();
                 self.elements.invalidate_key_order();
             }
         }
         let has_records = batch.len() > operations;
         self.observed.stamper.get().iter().for_each(|stamper| stamper.stamp(&mut batch));
-        // Change stream records are live data, so they must not use the disk reserve.
+        // Change stream records add live data to the store, so a batch that contains them must not
+        // use the reserved disk space.
         batch.set_space_claim(if has_records { SpaceClaim::Growth } else { claim });
         let chain = self.chain;
         let wrap =
@@ -250,8 +252,8 @@ fn head_in_flight(in_flight: &VecDeque<InFlight>, shard: ShardId) -> Option<Writ
     in_flight.iter().rev().find_map(|flying| {
         let batch = &flying.proposed.batch;
         let mut last = (0..batch.len()).rev().take(3).map(|number| batch.operation(number));
-        // Compare the key too, because this keyspace contains other keys, such as the backup
-        // history.
+        // Check the key as well as the keyspace, because the change stream's keyspace also holds
+        // other keys, such as the backup history.
         last.find(|it| it.keyspace == CHANGES.number && it.key == change_stream_head_key(shard))
             .map(|it| it.effect)
     })
@@ -260,8 +262,8 @@ fn head_in_flight(in_flight: &VecDeque<InFlight>, shard: ShardId) -> Option<Writ
 /// Returns a copy of the batch without its change stream records, so that it can still be written
 /// on a full disk. Returns `None` if `claim` would not allow the write anyway.
 ///
-/// The copy keeps the first `operations` operations and deletes the change stream's head record,
-/// which interrupts the stream.
+/// The copy keeps the first `operations` operations and deletes the change stream's head record, so
+/// that consumers see a gap in the stream.
 fn without_records(
     batch: &WriteBatch,
     operations: usize,
@@ -269,7 +271,8 @@ fn without_records(
     claim: SpaceClaim,
 ) -> Option<WriteBatch> {
     let has_keys = batch.operations().take(operations).any(|it| it.keyspace != CHANGES.number);
-    // The batch cannot be truncated if the recorder has moved a very long value after its records.
+    // Truncating the batch only works if the change records are at its end. They are not if the
+    // recorder has moved a very long value after them.
     let is_in_order = batch.operation(batch.len() - 1).keyspace == CHANGES.number;
     (claim > SpaceClaim::Growth && has_keys && is_in_order).then(|| {
         let mut own = batch.clone();

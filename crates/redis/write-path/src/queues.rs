@@ -195,11 +195,14 @@ impl WriteQueues {
         self.routing.queue_by(|| Some(key))
     }
 
-    /// Returns the queue for the key produced by `key`, or the first queue if there is no key.
-    /// `key` is not called if there is only one queue.
+    /// Returns the queue for the key produced by `get_key`, or the first queue if there is no key.
+    /// `get_key` is not called if there is only one queue.
     #[inline]
-    pub fn queue_for_optional_key<'k>(&self, key: impl FnOnce() -> Option<&'k [u8]>) -> QueueId {
-        self.routing.queue_by(key)
+    pub fn queue_for_optional_key<'k>(
+        &self,
+        get_key: impl FnOnce() -> Option<&'k [u8]>,
+    ) -> QueueId {
+        self.routing.queue_by(get_key)
     }
 
     pub fn queue_ids(&self) -> QueueIds {
@@ -314,7 +317,8 @@ impl<'p> QueueGuard<'p> {
         QueueGuard { write_queues, locked: None }
     }
 
-    /// Creates a guard that holds a private copy of a queue, whose effects stay in its open batch.
+    /// Creates a guard that locks a private copy of a write queue. Writes made through the guard
+    /// stay in that copy's open batch.
     pub fn with_private_queue(
         write_queues: &'p WriteQueues,
         private: &'p WriteQueue,
@@ -328,8 +332,9 @@ impl<'p> QueueGuard<'p> {
         self.lock_by(queue_id, WriteQueue::lock)
     }
 
-    /// Like [`lock`](QueueGuard::lock), but suspends `reader` while waiting. Otherwise it could
-    /// deadlock, because on a full disk the queue's holder waits for all readers to finish.
+    /// Like [`lock`](QueueGuard::lock), but suspends `reader` while waiting. Waiting with an active
+    /// reader could deadlock: when the disk is full, the thread that holds the queue lock waits for
+    /// all readers to finish.
     #[inline]
     pub fn lock_as_reader(
         &mut self,

@@ -6,13 +6,13 @@
 
 use aryavarth::WriteBatch;
 
-/// Maximum capacity retained for the next request, in bytes.
+/// Maximum buffer capacity, in bytes, that the undo log keeps for reuse by the next request.
 const SPARE_CAPACITY: u64 = 64 << 10;
 
 #[derive(Default)]
 pub(super) struct ElementUndoLog {
-    /// Pairs of an operation's index in the open batch and the index of its saved copy in
-    /// `effects`, sorted by the former.
+    /// Maps an operation's index in the open batch to the index of its saved copy in `effects`. The
+    /// pairs are sorted by their first element.
     operations: Vec<(usize, usize)>,
     effects: WriteBatch,
 }
@@ -20,10 +20,11 @@ pub(super) struct ElementUndoLog {
 impl ElementUndoLog {
     /// Saves an operation's original effect before it is replaced, unless it has been saved
     /// already.
-    pub fn save(&mut self, batch: &WriteBatch, number: usize) {
-        if let Err(at) = self.operations.binary_search_by_key(&number, |(number, _)| *number) {
-            self.operations.insert(at, (number, self.effects.len()));
-            self.effects.push(&[], batch.operation(number).effect);
+    pub fn save(&mut self, batch: &WriteBatch, operation_index: usize) {
+        if let Err(at) = self.operations.binary_search_by_key(&operation_index, |(index, _)| *index)
+        {
+            self.operations.insert(at, (operation_index, self.effects.len()));
+            self.effects.push(&[], batch.operation(operation_index).effect);
         }
     }
 

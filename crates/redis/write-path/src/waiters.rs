@@ -44,16 +44,17 @@ pub enum WaitCondition {
     SortedSet,
     /// New entries in a stream, as with `XREAD`.
     Entries,
-    /// A new entry for this consumer group. If the stream or the group is removed, the command
-    /// fails.
+    /// The command waits for a new entry for the named consumer group. If the stream or the group
+    /// is removed, the command fails.
     Group(Box<[u8]>),
-    /// Either a new entry for this consumer group or a pending entry of any age. This must remain
-    /// the last variant.
+    /// The command waits either for a new entry for this consumer group or for a pending entry,
+    /// regardless of its age. This must remain the last variant.
     Pending(Box<[u8]>),
 }
 
 impl WaitCondition {
-    /// Returns whether the command may need to be rerun when its key holds a value of type `found`.
+    /// Returns whether the blocked command should be retried, given that the key it waits for now
+    /// holds a value of type `found`.
     fn is_met_by(&self, found: Option<ValueType>) -> bool {
         match self {
             WaitCondition::List => found == Some(ValueType::List),
@@ -151,14 +152,14 @@ impl WaitList {
 #[derive(Default)]
 pub struct Waiters {
     arrivals: u64,
-    /// The wait lists by keyspace and key, without empty maps. Ordered maps keep simulations
-    /// deterministic.
+    /// The wait lists, indexed by keyspace and then by key. A keyspace with no wait lists has no
+    /// entry. Ordered maps keep simulations deterministic.
     by_keyspace: BTreeMap<KeyspaceNumber, BTreeMap<Box<[u8]>, WaitList>>,
     /// Number of keys on which a consumer group is blocked.
     group_keys: usize,
     /// Written keys whose wait lists have not been served yet, in write order.
     written: VecDeque<ReadyKey>,
-    /// Keys for which a blocked command was skipped because of a write lock.
+    /// Keys with a blocked command that could not be served yet, because a write lock was held.
     postponed: BTreeSet<(KeyspaceNumber, Box<[u8]>)>,
     /// The expiry times of streams on which a consumer group is blocked.
     deadlines: BTreeSet<(UnixMillis, KeyspaceNumber, Box<[u8]>)>,
@@ -179,7 +180,8 @@ impl Waiters {
             let line = by_key.entry(key.clone()).or_default();
             self.group_keys += usize::from(waiter.awaited.is_group_read() && !line.awaits_group());
             let alike = line.waiters.entry(waiter.awaited.clone()).or_default();
-            // Inserting is idempotent, because a command may name the same key twice.
+            // A command may name the same key twice. That is harmless, because this insertion is
+            // idempotent.
             alike.insert(waiter.arrival, Arc::clone(waiter));
         }
     }
@@ -218,27 +220,28 @@ impl Waiters {
         self.by_keyspace.values().map(BTreeMap::len).sum()
     }
 
-    /// Returns the number of keys whose removal would unblock a command, namely the streams on
-    /// which a consumer group is blocked.
+    /// Returns the number of streams on which a consumer group read is blocked. These are the only
+    /// keys whose removal unblocks a command.
     pub fn group_read_key_count(&self) -> usize {
         self.group_keys
     }
 
     #[inline]
-    pub fn mark_key_ready(&mut self, keyspace: KeyspaceNumber, key: &[u8], change: WakeReason) {
+    pub fn mark_key_ready(&mut self, keyspace: KeyspaceNumber, key: &[u8], reason: WakeReason) {
         if self.by_keyspace.is_empty() {
             return;
         }
         let line = self.by_keyspace.get_mut(&keyspace).and_then(|by_key| by_key.get_mut(key));
         if let Some(line) = line
-            && (change == WakeReason::Any || line.awaits_pending())
+            && (reason == WakeReason::Any || line.awaits_pending())
             && !std::mem::replace(&mut line.is_written, true)
         {
             self.written.push_back(ReadyKey::new(keyspace, key));
         }
     }
 
-    /// Marks every key that has blocked commands as written, for when any value may have changed.
+    /// Marks all keys on which commands are blocked as having been written. Use this when any value
+    /// may have changed.
     pub fn mark_all_keys_ready(&mut self) {
         for (keyspace, by_key) in &mut self.by_keyspace {
             for (key, line) in by_key {
@@ -249,9 +252,10 @@ impl Waiters {
         }
     }
 
-    /// Records that a command blocked on this key was skipped because it needs a locked key.
-    pub fn defer_key(&mut self, written: &ReadyKey) {
-        self.postponed.insert((written.keyspace, written.key.clone()));
+    /// Records that a command waiting for the key `ready_key` could not be resumed, because one of
+    /// the keys that the command needs is locked.
+    pub fn defer_key(&mut self, ready_key: &ReadyKey) {
+        self.postponed.insert((ready_key.keyspace, ready_key.key.clone()));
     }
 
     /// Marks the postponed keys as written after a write lock is released, so that the skipped
@@ -279,8 +283,8 @@ impl Waiters {
         }
     }
 
-    /// Marks the keys that have expired by `now` as written. Returns whether any wait list needs to
-    /// be served.
+    /// Treats the keys that have expired by `now` as if they had been written, so that the commands
+    /// blocked on them are rechecked. Returns whether any wait list needs to be served.
     pub fn mark_expired_keys(&mut self, now: UnixMillis) -> bool {
         while self.deadlines.first().is_some_and(|(deadline, ..)| *deadline <= now)
             && let Some((_, keyspace, key)) = self.deadlines.pop_first()
@@ -325,8 +329,9 @@ impl Waiters {
         Some(written)
     }
 
-    /// Suspends serving until [`resume_serving`](Waiters::resume_serving) is called. `unfinished` is a partially
-    /// served key, which will be continued first.
+    /// Stops serving blocked commands until [`resume_serving`](Waiters::resume_serving) is called.
+    /// `unfinished` is a key for which only some of the blocked commands have been served. Serving
+    /// resumes with that key.
     pub fn pause_serving(&mut self, unfinished: Option<ReadyKey>) {
         if let Some(unfinished) = unfinished {
             self.written.push_front(unfinished);
@@ -370,8 +375,8 @@ impl Waiters {
         Some(Arc::clone(waiter))
     }
 
-    /// Moves the wait lists along with their databases when two databases swap keyspaces, and marks
-    /// their keys as written, because any of them may now have a value.
+    /// Swaps the wait lists of two keyspaces when their databases are swapped. Also marks the
+    /// awaited keys of both keyspaces as written, because any of them may now have a value.
     pub fn swap_keyspaces(&mut self, one: KeyspaceNumber, other: KeyspaceNumber) {
         let taken =
             [(other, one), (one, other)].map(|(to, from)| (to, self.by_keyspace.remove(&from)));
@@ -379,7 +384,8 @@ impl Waiters {
             let Some(mut by_key) = by_key else { continue };
             for (key, line) in &mut by_key {
                 line.is_written = true;
-                // The new value's expiry time is picked up when the wait list is served.
+                // Forget the old value's expiry time. The new value's expiry time is read when the
+                // clients waiting for this key are served.
                 line.expires_at = None;
                 self.written.push_back(ReadyKey::new(keyspace, key));
             }

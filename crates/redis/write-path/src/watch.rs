@@ -50,15 +50,16 @@ type Flags = HashMap<Box<[u8]>, HashSet<WatchFlag>>;
 pub struct Watches {
     /// The watched keys of each keyspace. Keyspaces without watched keys have no entry.
     by_keyspace: BTreeMap<KeyspaceNumber, Flags>,
-    /// The flags raised by writes in the open batch, in order, so that a rollback can lower them
-    /// again.
+    /// The watch flags that writes in the open batch have set, in order. They are kept so that a
+    /// rollback can clear them again.
     raised: Vec<WatchFlag>,
 }
 
 impl Watches {
     pub fn add(&mut self, keyspace: KeyspaceNumber, key: &[u8], flag: &WatchFlag) {
-        // No request is running, so nothing can be rolled back. Clear the rollback list now,
-        // because writes that need no batch could otherwise make it grow indefinitely.
+        // No request is running, so the watches triggered so far can no longer be rolled back.
+        // Clear the list of them now, because writes that are made without a batch could otherwise
+        // make it grow indefinitely.
         self.finalize_triggered_watches();
         let by_key = self.by_keyspace.entry(keyspace).or_default();
         match by_key.get_mut(key) {
@@ -80,8 +81,8 @@ impl Watches {
         });
     }
 
-    /// Raises the flags of all watched keys. The watches are then dropped, because the flags stay
-    /// raised.
+    /// Marks every watched key as modified by setting its watchers' flags. The flags stay set, so
+    /// the watches are no longer needed and are dropped.
     pub fn trigger_all_watches(&mut self) {
         self.finalize_triggered_watches();
         let all = std::mem::take(&mut self.by_keyspace).into_values();
@@ -108,14 +109,14 @@ impl Watches {
         self.raised.len()
     }
 
-    /// Lowers all but the first `kept` raised flags, because the writes that raised them were
-    /// rolled back.
+    /// Clears the watch flags that were set by writes that have been rolled back. Only the first
+    /// `keep_count` triggered flags stay set.
     ///
     /// No transaction can have observed these flags: all keys that a transaction watches belong to
     /// this write queue, which has stayed locked.
-    pub fn roll_back(&mut self, kept: usize) {
-        self.raised.iter().skip(kept).for_each(WatchFlag::lower);
-        self.raised.truncate(kept);
+    pub fn roll_back(&mut self, keep_count: usize) {
+        self.raised.iter().skip(keep_count).for_each(WatchFlag::lower);
+        self.raised.truncate(keep_count);
     }
 
     /// Makes all triggered watches final. Called once the writes that triggered them can no longer
@@ -124,8 +125,9 @@ impl Watches {
         self.raised.clear();
     }
 
-    /// Updates the watches when two databases are swapped. A watched key that exists in either
-    /// keyspace has its flags raised, and the remaining watches move to the other keyspace.
+    /// Updates the watches when two databases are swapped. If a watched key exists in either
+    /// keyspace, it counts as modified and its watches are triggered. The remaining watches move to
+    /// the other keyspace.
     pub fn swap_keyspaces(&mut self, one: &Keyspace, other: &Keyspace) {
         // If a key cannot be read, assume that it exists.
         let exists =

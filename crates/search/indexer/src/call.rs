@@ -52,14 +52,14 @@ pub struct SearchCall {
     pub began: Duration,
     /// Returns whether other commands are waiting for this call's keys or its thread.
     pub delays_others: Box<dyn Fn() -> bool + Send + Sync>,
-    /// The start of the enclosing transaction or script, or `began` if there is none.
+    /// The start time of the enclosing transaction or script, or `began` if there is none.
     pub delays_since: Duration,
 }
 
 impl SearchCall {
-    /// Starts the call once the connection's earlier writes have completed. `timeout` is in
-    /// milliseconds, or 0 for none. A call that blocks other commands is also aborted after
-    /// `search-timeout`, regardless of `timeout`.
+    /// Waits for the connection's earlier writes to complete, then starts the search. `timeout` is
+    /// in milliseconds, and 0 means no timeout. A search that blocks other commands is also aborted
+    /// after `search-timeout`, regardless of `timeout`.
     pub fn begin<'c>(
         &'c self,
         data: &'c Data,
@@ -118,8 +118,8 @@ impl RunningSearch<'_> {
     }
 
     /// Overrides the timeout that was passed to [`SearchCall::begin`].
-    pub fn with_timeout(self, timeout: u64) -> Self {
-        RunningSearch { deadline: after(self.call.began, timeout), ..self }
+    pub fn with_timeout(self, timeout_millis: u64) -> Self {
+        RunningSearch { deadline: after(self.call.began, timeout_millis), ..self }
     }
 
     /// Removes the time and memory limits. Use this for work that may be aborted only by a shutdown
@@ -186,7 +186,8 @@ impl RunningSearch<'_> {
             let name = live.name.escape_ascii();
             let found =
                 contain_panic(format_args!("search in {name}"), || search(reading.index(), &host));
-            // Verify the files after a panic, because corruption may have caused it.
+            // If the search panicked, verify the index files, because the panic may have been
+            // caused by corruption.
             if reading.index().corruption_error().is_none()
                 && (found.is_ok() || reading.index().verify().is_ok())
             {
@@ -364,8 +365,8 @@ impl Documents<'_, '_> {
     }
 }
 
-/// Calls `answer` with the slots of the given shards. Fails unless this node leads them both before
-/// and after the call.
+/// Calls `answer` with the slots of the given shards. Fails unless this node is the leader of all
+/// those shards before the call and still is afterwards.
 pub fn run_as_shard_leader(
     data: &Data,
     shards: Args<'_>,

@@ -1,9 +1,9 @@
 //! Checkpoints the state of all search indexes, so that a restart only has to read the keys that
 //! changed afterwards.
 //!
-//! A checkpoint contains a bookmark, which is a position in the store's log, and the segments and
-//! unread keys of each index. At startup, the log is replayed from the bookmark to find the changed
-//! keys.
+//! A checkpoint contains a bookmark, which is a position in the store's log. For each index, it
+//! also lists the segments and the keys that have yet to be indexed. At startup, the log is
+//! replayed from the bookmark to find the changed keys.
 //!
 //! ```text
 //!  bookmark ─▶ deliver ─▶ capture each index ─▶ sync the segments and the store ─▶ replace the file
@@ -60,7 +60,8 @@ fn checksum(bytes: &[u8]) -> [u8; 8] {
     xxh3_64_with_seed(bytes, format).to_le_bytes()
 }
 
-/// Reads and writes the checkpoint file, and remembers what the current one refers to.
+/// Reads and writes the checkpoint file, and keeps track of the log position and the segments that
+/// the current checkpoint refers to.
 pub(crate) struct CheckpointStore {
     store: KvStore,
     /// The log position of the current checkpoint, or `None` if there is no checkpoint file.
@@ -89,8 +90,8 @@ impl CheckpointStore {
         self.store.place().1.join("search-checkpoint")
     }
 
-    /// Loads the checkpoint and passes each saved index to `resume`, which returns its segments.
-    /// Then reports all later changes to `changes`.
+    /// Loads the checkpoint and passes each saved index to `resume`, which must return that index's
+    /// segments. Then notifies `changes` of all writes made since the checkpoint.
     ///
     /// # Errors
     /// Returns the reason if the checkpoint is unusable. Its file is then removed, and all indexes
@@ -191,8 +192,9 @@ impl CheckpointStore {
         Ok(())
     }
 
-    /// Releases the segments that only the checkpoint refers to, so that they can be deleted. Their
-    /// indexes would then be rebuilt after a restart.
+    /// Releases the segments that only the checkpoint refers to, so that they can be deleted. If
+    /// the server then restarts from this checkpoint, it has to rebuild the affected search
+    /// indexes.
     pub fn release_segments(&mut self) {
         self.segments.clear();
     }

@@ -17,11 +17,11 @@ use aryavarth_query::{CursorOptions, MAX_CURSORS, Row, SearchResults, write_rows
 use aryavarth_resp::Reply;
 use parking_lot::Mutex;
 
-/// All cursors together may use `1 / MEMORY_DIVISOR` of the client memory limit. This memory does
-/// not count against that limit.
+/// All cursors together may use as much memory as the client memory limit divided by this value.
+/// The memory that cursors use is not itself counted against the client memory limit.
 const MEMORY_DIVISOR: usize = 2;
-/// How long an idle cursor is kept if its index is not defined, which allows for a transaction that
-/// has not committed the index yet.
+/// How long an idle cursor is kept if its index does not exist. This grace period is needed because
+/// the transaction that creates the index may not have committed yet.
 const MISSING_INDEX_GRACE: Duration = Duration::from_secs(1);
 
 const NOT_FOUND: CommandError = CommandError::text("Cursor not found");
@@ -105,7 +105,8 @@ impl Cursors {
                 let cursor = open.get_mut(&name).filter(|it| it.owner.has_same_user(reader))?;
                 let count = count.unwrap_or(cursor.options.count);
                 let rows: Vec<Row> = cursor.rows.drain(..count.min(cursor.rows.len())).collect();
-                // Subtract only the rows' contents, because the queue keeps its capacity.
+                // Subtract only the memory of the rows' contents. The slots that the rows occupied
+                // in the queue stay allocated.
                 cursor.memory -=
                     rows.iter().map(|row| row.memory_usage() - size_of::<Row>()).sum::<usize>();
                 cursor.last_used = clock::monotonic_now();
@@ -118,9 +119,9 @@ impl Cursors {
         Ok(())
     }
 
-    pub fn remove(&self, name: CursorName, reader: &Login) -> CommandResult {
+    pub fn remove(&self, name: CursorName, login: &Login) -> CommandResult {
         let removed = self.change(|open| {
-            open.get(&name).filter(|it| it.owner.has_same_user(reader))?;
+            open.get(&name).filter(|it| it.owner.has_same_user(login))?;
             open.remove(&name)
         });
         removed.map(drop).ok_or(NOT_FOUND)
@@ -160,8 +161,8 @@ impl Cursors {
 /// Chooses the cursors to evict so that `new` fits within `limit` bytes, or returns `None` if it
 /// cannot fit.
 ///
-/// Cursors are taken only from users who hold more memory than the owner of `new` would, least
-/// recently used first.
+/// The least recently used cursors are evicted first. A cursor is eligible only if its owner holds
+/// more memory than the owner of `new` would hold once `new` is added.
 fn displaced_by(
     open: &BTreeMap<CursorName, Open>,
     new: &Open,

@@ -109,9 +109,10 @@ enum Found {
     LargeJson(CollectionId, DocumentCounters),
 }
 
-/// Returns whether a record holds the type of document, hash or JSON, that `source` specifies.
-pub(crate) fn is_document(source: DocumentType, entry: &EntryRef<'_>) -> bool {
-    match source {
+/// Returns whether a record holds the type of document, hash or JSON, that `document_type`
+/// specifies.
+pub(crate) fn is_document(document_type: DocumentType, entry: &EntryRef<'_>) -> bool {
+    match document_type {
         DocumentType::Hash => {
             ValueType::from_record(entry.tag, entry.value) == Some(ValueType::Hash)
         }

@@ -108,8 +108,8 @@ impl Indexer {
         if checkpoints.is_due(version) {
             let all = Vec::from_iter(self.indexes.read().values().cloned());
             outcome = checkpoints.write(version, &all, &self.changes, data);
-            // Dropping an index must free disk space even if the disk is too full to write a new
-            // checkpoint.
+            // If the disk is too full to write a new checkpoint, release the segments that the old
+            // one refers to. Otherwise, dropping an index would not free any disk space.
             if checkpoints.is_due(version) && folder.is_full() {
                 checkpoints.release_segments();
             }
@@ -136,8 +136,8 @@ impl Indexer {
 
     pub fn enable_persistence(&self) {
         self.storage.enable_persistence();
-        // Rebuild the indexes, because transient ones omit the data that is needed to restore them
-        // after a restart.
+        // Rebuild the indexes, because indexes that were built without persistence omit the data
+        // that is needed to restore them after a restart.
         self.rebuild_all();
     }
 
@@ -216,15 +216,16 @@ impl Indexer {
         ))
     }
 
-    /// Removes an index unless a search is still using it. A removed index receives no more
-    /// changes, so that search would see stale data.
+    /// Removes an index unless a search is still using it. Such a search would otherwise see stale
+    /// data, because a removed index receives no more changes.
     pub(crate) fn remove(&self, id: u128) {
         let _changing = self.changing.lock();
         let mut indexes = self.indexes.write();
         let is_unused = indexes.get(&id).is_some_and(|index| Arc::strong_count(index) == 1);
         let removed = is_unused.then(|| indexes.remove(&id));
         let is_empty = indexes.is_empty();
-        // Release the lock first, because it blocks writers and freeing an index is slow.
+        // Release the lock before dropping the index. Freeing an index is slow, and writers are
+        // blocked for as long as the lock is held.
         drop(indexes);
         drop(removed);
         if is_empty {

@@ -2,8 +2,8 @@
 //! to the index.
 //!
 //! Several threads can update different indexes concurrently, but only one at a time may process a
-//! large key. Together they therefore exceed `search-max-memory` by little more than the limit for
-//! one key.
+//! large key. As a result, total memory usage can exceed `search-max-memory` by little more than
+//! the limit for one key.
 
 use std::cell::{Cell, OnceCell};
 
@@ -11,10 +11,10 @@ use aryavarth_base::heap::HeapMeter;
 use aryavarth_query::{SearchBudget, SearchError};
 use parking_lot::{Mutex, MutexGuard};
 
-/// Indexing one key may use `1 / SHARE` of `search-max-memory`.
+/// The memory limit for indexing one key is `search-max-memory` divided by this value.
 const SHARE: usize = 4;
-/// Minimum per-key memory limit in bytes. With a very low `search-max-memory`, the whole index
-/// fails rather than individual keys.
+/// Lower bound on the memory that indexing one key may use, in bytes. Because of this bound, a very
+/// low `search-max-memory` makes the whole index fail, rather than individual keys.
 const MIN_KEY_LIMIT: usize = 4 << 20;
 /// Keys that need more than this many bytes of memory are indexed one at a time.
 const LARGE: usize = 2 << 20;
@@ -31,25 +31,25 @@ pub(crate) struct KeyMemoryMeter<'l> {
 }
 
 impl<'l> KeyMemoryMeter<'l> {
-    /// Starts measuring the memory for one key. `limit` is the memory limit for all indexes, which
-    /// also share the `large_keys` lock.
-    pub fn begin(limit: usize, large_keys: &'l Mutex<()>) -> KeyMemoryMeter<'l> {
+    /// Starts measuring the memory used to index one key. `limit` is the memory limit for all
+    /// indexes combined. `large_key_lock` is shared by all indexes.
+    pub fn begin(limit: usize, large_key_lock: &'l Mutex<()>) -> KeyMemoryMeter<'l> {
         KeyMemoryMeter {
             meter: HeapMeter::start(),
             limit: KeyMemoryMeter::per_key_limit(limit),
-            large_keys,
+            large_keys: large_key_lock,
             turn: OnceCell::new(),
             is_refused: Cell::new(false),
         }
     }
 
     /// Returns the per-key memory limit in bytes, given the limit for all indexes.
-    pub fn per_key_limit(limit: usize) -> usize {
-        MIN_KEY_LIMIT.max(limit / SHARE)
+    pub fn per_key_limit(total_limit: usize) -> usize {
+        MIN_KEY_LIMIT.max(total_limit / SHARE)
     }
 
-    /// Returns a callback that decides, given its size, whether the next part of a document may be
-    /// copied.
+    /// Returns a callback that takes the size of the next part of a document and returns whether
+    /// that part may be copied.
     pub fn copy_budget_checker(&self) -> impl FnMut(usize) -> bool {
         let mut copied = 0;
         move |bytes| {

@@ -1,5 +1,5 @@
-//! Finds the keys covered by an index that was emptied for lack of memory, so that dropping the
-//! index can still delete its documents.
+//! Finds the keys that a search index covers by scanning the store. This is needed when an index
+//! was emptied for lack of memory, and is then dropped together with its documents.
 
 use std::collections::BTreeSet;
 

@@ -16,7 +16,7 @@ use crate::live::LiveIndex;
 const INTERVAL: Duration = Duration::from_millis(250);
 /// How long merges to disk are paused after a segment could not be written.
 const ERROR_DELAY: Duration = Duration::from_secs(2);
-/// Number of bytes that are scrubbed in each interval without a merge.
+/// Number of bytes to scrub per `INTERVAL` when there is nothing to merge.
 const SCRUBBED: usize = 256 << 10;
 
 /// Merges and scrubs segments until the server shuts down.
@@ -37,8 +37,8 @@ pub fn run_merge_loop(data: &Data, indexer: &Indexer) {
                 &background,
             ) {
                 Ok(true) => (has_merged, is_failing) = (true, is_failing && folder.is_none()),
-                // Only write errors are handled here, because the indexing thread rebuilds a
-                // corrupt index.
+                // Handle only write errors here. If the index is corrupt, the indexing thread
+                // rebuilds it.
                 Err(IndexerError::Files(error @ PostingsError::NotWritten { .. })) => {
                     paused_until = clock::monotonic_now() + ERROR_DELAY;
                     if !std::mem::replace(&mut is_failing, true) {

@@ -7,8 +7,8 @@ use aryavarth_keyspace::Data;
 use crate::document_snapshot::DocumentSnapshot;
 use crate::error::Result;
 
-/// Provides store access and limits to indexing work. Implemented by searches and by the background
-/// thread.
+/// Gives indexing code access to the store and tells it which limits apply. There are
+/// implementations for searches and for the background thread.
 pub trait IndexingContext<'m> {
     fn data(&self) -> &Data;
 

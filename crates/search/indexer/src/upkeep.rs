@@ -21,12 +21,12 @@ const MAX_KEPT: usize = 8;
 /// How long background work on an index is paused after an error.
 const ERROR_DELAY: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_secs(300);
-/// Minimum interval between saves of a complete vector graph. `BUSY_SAVE_INTERVAL` applies while it
-/// is still being built.
+/// Minimum interval between saves of a fully built vector graph. While a graph is still being
+/// built, `BUSY_SAVE_INTERVAL` applies instead.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
 const BUSY_SAVE_INTERVAL: Duration = Duration::from_secs(60);
-/// Minimum number of changes before a graph is saved again. A large index needs one change per
-/// hundred documents.
+/// Minimum number of changes before a vector graph is saved again. For a large index, the minimum
+/// rises to 1 % of the number of documents.
 const FEWEST_CHANGES: u64 = 1000;
 /// Minimum time between two checkpoints.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
@@ -107,8 +107,9 @@ impl IndexMaintenance {
         if all.len() < self.notes.len() {
             all.iter().for_each(|(_, index)| index.retry_failed_build());
         }
-        // If a small index has pushed the total over the limit, evict the largest one. Wait if a
-        // dropped or unfinished index may free the memory instead.
+        // If total memory usage exceeds the limit, evict the largest index, even if a small one
+        // caused the excess. Postpone this while any index is being dropped or is still being
+        // built, because that index may free enough memory.
         let is_lasting = |(id, index): &(u128, Arc<LiveIndex>)| {
             !index.status().is_building() && defined.contains(id)
         };
@@ -120,8 +121,8 @@ impl IndexMaintenance {
             largest.try_evict(memory_limit);
         }
         self.notes.retain(|id, _| all.binary_search_by_key(id, |(known, _)| *known).is_ok());
-        // Do not delete unused graph files right after startup, when the node may not know its
-        // definitions yet.
+        // Do not delete unused graph files right after startup, when the node may not know the
+        // index definitions yet.
         if now - *self.last_sweep.get_or_insert(now) > RETRY_DELAY
             && !indexer.storage().is_persistence_disabled()
         {
@@ -151,8 +152,8 @@ impl IndexMaintenance {
             let outcome = index.run_indexing_step(supervisor);
             if let Err(error) = &outcome {
                 notes.paused_until = now + ERROR_DELAY;
-                // An unreadable record stalls the index, so mark startup as complete rather than
-                // keep all clients waiting.
+                // An unreadable record prevents the index from making progress. Mark startup as
+                // complete anyway, so that clients are not kept waiting for this index.
                 if matches!(error, crate::IndexerError::Store(it) if !matches!(it, aryavarth::Error::SnapshotEnded))
                 {
                     indexer.mark_startup_complete();

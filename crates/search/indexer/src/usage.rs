@@ -37,7 +37,7 @@ pub(crate) struct TotalIndexUsage {
     pub may_slow_writers: AtomicBool,
 }
 
-/// The memory and backpressure of one index.
+/// The memory usage and backpressure state of one search index.
 pub(crate) struct IndexResourceUsage {
     totals: Arc<TotalIndexUsage>,
     memory: AtomicUsize,
@@ -116,9 +116,9 @@ impl IndexResourceUsage {
         self.nanos_per_key.store((15 * mean + nanos) / 16, Relaxed);
     }
 
-    /// Estimates the time needed to index `keys` keys, based on the recent average.
-    pub fn estimate_indexing_time(&self, keys: usize) -> Duration {
-        Duration::from_nanos(self.nanos_per_key.load(Relaxed).saturating_mul(keys as u64))
+    /// Estimates the time needed to index `key_count` keys, based on the recent average.
+    pub fn estimate_indexing_time(&self, key_count: usize) -> Duration {
+        Duration::from_nanos(self.nanos_per_key.load(Relaxed).saturating_mul(key_count as u64))
     }
 
     /// Applies backpressure if the backlog of `keys` unindexed keys is too large. Called repeatedly
@@ -126,8 +126,9 @@ impl IndexResourceUsage {
     pub fn record_backlog(&self, keys: usize, now: Duration) {
         let excess = self.estimate_indexing_time(keys).saturating_sub(MAX_LAG);
         if keys > MAX_BACKLOG || !excess.is_zero() {
-            // Scale the duration with the lag, because backpressure is not renewed during a flush
-            // or while a large value is indexed.
+            // The greater the lag, the longer writers are throttled. A short period could expire
+            // too early, because throttling is not renewed during a flush or while a large value is
+            // being indexed.
             let until = now + excess.clamp(SHORTEST_SPAN, LONGEST_SPAN);
             self.slows_until.store(until.as_millis() as u64, Relaxed);
             self.totals.may_slow_writers.store(true, Relaxed);
@@ -151,8 +152,8 @@ impl Drop for IndexResourceUsage {
 mod tests {
     use super::*;
 
-    /// Returns how long writers are throttled for `backlog` keys, given earlier per-key indexing
-    /// times in microseconds.
+    /// Returns how long writers are throttled when `backlog` keys are waiting to be indexed.
+    /// `times` holds how long earlier keys took to index, in microseconds.
     fn delay(times: &[u64], backlog: usize) -> Duration {
         let usage = IndexResourceUsage::new(&Arc::default());
         times.iter().for_each(|time| usage.record_key_indexing_time(Duration::from_micros(*time)));

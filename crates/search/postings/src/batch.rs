@@ -14,19 +14,19 @@ pub(crate) struct BatchIntersector<'d> {
     /// The index in `documents` of the first document after the blocks processed so far.
     next: usize,
     /// A lookup table from document number (relative to the first document) to index in
-    /// `documents`. Its last entry handles numbers that are out of range. For dense lists, lookups
-    /// avoid the branch mispredictions of a merge.
+    /// `documents`. Its last entry handles numbers that are out of range. For dense lists, using
+    /// this table avoids the branch mispredictions that merging the two lists would cause.
     table: Vec<u16>,
     shared: [(u32, u32); BLOCK],
 }
 
 impl BatchIntersector<'_> {
-    /// Prepares to intersect `documents` with a posting list that has `postings` entries.
-    pub fn new(documents: &[u32], base: u32, postings: usize) -> BatchIntersector<'_> {
+    /// Prepares to intersect `documents` with a posting list that has `posting_count` entries.
+    pub fn new(documents: &[u32], base: u32, posting_count: usize) -> BatchIntersector<'_> {
         let mut table = Vec::new();
         if let [first, .., last] = documents
             && let span = (last - first) as usize + 1
-            && span < DENSE * documents.len().min(postings)
+            && span < DENSE * documents.len().min(posting_count)
             && documents.len() < ABSENT.into()
         {
             table = vec![ABSENT; span + 1];
@@ -35,7 +35,7 @@ impl BatchIntersector<'_> {
         BatchIntersector { documents, base, next: 0, table, shared: [(0, 0); BLOCK] }
     }
 
-    /// Returns the next unprocessed document, relative to `base`.
+    /// Returns the number of the next unprocessed document, as an offset from `base`.
     pub fn peek_document(&self) -> Option<u32> {
         self.documents.get(self.next).map(|document| document - self.base)
     }

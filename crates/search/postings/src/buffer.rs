@@ -86,8 +86,8 @@ impl Buffer {
         is_new
     }
 
-    /// Adds a link: a term that has no postings of its own and refers to another term. Segment
-    /// merges keep the link for as long as its [target](crate::Merge::target_of) exists.
+    /// Adds an alias, which is a term that refers to another term and has no postings of its own.
+    /// Segment merges keep the alias for as long as its [target](crate::Merge::target_of) exists.
     pub fn add_term_alias(&mut self, term: &[u8]) {
         self.terms.entry(term.into()).or_default();
     }

@@ -87,12 +87,12 @@ impl<'l> Layer<'l> {
         Ok(Terms { stream, base: self.base })
     }
 
-    /// Counts the terms in the range `first..end`, up to a limit of `most`. `end` must not be less
-    /// than `first`.
-    pub fn count_terms_in_range(self, first: &[u8], end: &[u8], most: usize) -> Result<usize> {
+    /// Counts the terms in the range `first..end`, up to a limit of `max_count`. `end` must not be
+    /// less than `first`.
+    pub fn count_terms_in_range(self, first: &[u8], end: &[u8], max_count: usize) -> Result<usize> {
         let segment = match self.source {
             Source::Buffer(it) => {
-                return Ok(it.terms.range(Term::from(first)..end.into()).take(most).count());
+                return Ok(it.terms.range(Term::from(first)..end.into()).take(max_count).count());
             }
             Source::Segment(segment) => segment,
         };
@@ -101,7 +101,7 @@ impl<'l> Layer<'l> {
                 if it.advance() { it.term_ord() as usize } else { segment.term_count() }
             })
         };
-        Ok(most.min(rank(end)? - rank(first)?))
+        Ok(max_count.min(rank(end)? - rank(first)?))
     }
 
     /// Calls `show` for each term that consists of `prefix` followed by a fuzzy match of `word`,

@@ -22,7 +22,7 @@ use crate::files::{ChecksummedFile, EXTENSIONS};
 pub(crate) const FIELD: Field = Field::from_field_id(0);
 
 /// Empty placeholder files for the segment components that tantivy requires but this crate does not
-/// use, named by their extensions.
+/// use. Each file is named after its component's file extension.
 static EMPTY: LazyLock<RamDirectory> =
     LazyLock::new(|| empty_parts().expect("writing to memory cannot fail"));
 

@@ -92,8 +92,8 @@ impl Writer<'_> {
         let bytes: usize = self.merge.segments().map(Segment::file_bytes).sum();
         let bytes = bytes as u64 * u64::from(self.documents) / self.numbers.len() as u64;
         let claim = folder.map(|folder| folder.reserve_new_segment(bytes)).transpose()?;
-        // Verify the inputs again, so that bytes corrupted since their first check are not given a
-        // fresh, valid checksum.
+        // Verify the input segments again. If they have been corrupted since they were first
+        // verified, the merge would otherwise write the corrupt bytes with a new, valid checksum.
         self.merge.segments().try_for_each(|segment| segment.verify(0..usize::MAX))?;
 
         let [a, b, c, d] =
@@ -169,7 +169,8 @@ impl Writer<'_> {
         output.close()
     }
 
-    /// Returns whether any live document contains the term or, if it is a link, its target.
+    /// Returns whether any live document contains `term`. If the term is only a link to another
+    /// term, that other term is checked instead.
     fn is_needed(&self, layer: Layer<'_>, term: &[u8], postings: &Postings<'_>) -> Result<bool> {
         let dropped = self.numbers.len() - self.documents as usize;
         if dropped == 0 || postings.document_count() > dropped {

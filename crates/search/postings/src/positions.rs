@@ -5,13 +5,14 @@ use tantivy::positions::PositionReader;
 /// Number of positions per document that the branch-free fast path handles. Few documents have
 /// more.
 const WINDOW: usize = 4;
-/// Decode all term positions in a block at once if there are at most this many per requested
-/// document.
+/// A block's term positions are all decoded at once if the block has at most this many positions
+/// per requested document.
 const DECODED_TOGETHER: usize = 64;
 
 #[derive(Default)]
 pub struct Positions {
-    /// The positions of all documents, concatenated and sorted within each document.
+    /// The term positions in all documents, stored one document after another. Each document's
+    /// positions are sorted.
     all: Vec<u32>,
     documents: Vec<Span>,
     /// Scratch buffer with the offset of each document's positions in the current block. `sums`
@@ -55,9 +56,9 @@ impl Positions {
 
     /// Returns the positions in the nth matching document, or an empty slice if there is none.
     #[inline]
-    pub fn document_positions(&self, number: usize) -> &[u32] {
+    pub fn document_positions(&self, match_index: usize) -> &[u32] {
         self.documents
-            .get(number)
+            .get(match_index)
             .map_or(&[], |it| &self.all[it.start as usize..][..it.count as usize])
     }
 
@@ -78,16 +79,16 @@ impl Positions {
         })
     }
 
-    pub(crate) fn add(&mut self, place: u32, positions: &[u32]) {
+    pub(crate) fn add(&mut self, document_index: u32, positions: &[u32]) {
         self.documents.push(Span {
-            place,
+            place: document_index,
             start: self.all.len() as u32,
             count: positions.len() as u32,
         });
         self.all.extend(positions);
     }
 
-    /// Adds the positions of the `wanted` documents in a block, given as
+    /// Adds the positions of the `wanted` documents in a block. Each document is given as
     /// `(index in block, index in batch)`. `counts` holds the term frequencies of all documents in
     /// the block, and `offset` is the number of positions in earlier blocks.
     pub(crate) fn add_block(

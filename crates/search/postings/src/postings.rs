@@ -16,11 +16,12 @@ use crate::segment::Segment;
 pub struct Postings<'l> {
     source: Source<'l>,
     base: u32,
-    /// An exclusive range of document numbers that are known not to contain the term. For a rare
+    /// Two document numbers between which (exclusively) no document contains the term. For a rare
     /// term, this avoids reopening the posting list for every batch of documents.
     gap: Cell<(u32, u32)>,
-    /// Where to resume reading term positions for the next batch of documents. Holds the block's
-    /// lowest possible document number and the number of positions before that block.
+    /// The block of the posting list at which to resume reading term positions for the next batch
+    /// of documents. It is stored as the block's lowest possible document number and the number of
+    /// positions that precede the block.
     last_block: Cell<(u32, u64)>,
 }
 
@@ -66,14 +67,14 @@ impl<'l> Postings<'l> {
     }
 
     #[inline]
-    pub fn for_each_document(&self, mut show: impl FnMut(u32)) -> Result<()> {
+    pub fn for_each_document(&self, mut visit: impl FnMut(u32)) -> Result<()> {
         let base = self.base;
         match &self.source {
-            Source::Buffered(list) => list.iter().for_each(|(document, _)| show(base + document)),
+            Source::Buffered(list) => list.iter().for_each(|(document, _)| visit(base + document)),
             Source::Stored(segment, info) => {
                 let mut blocks = blocks(segment, info, Basic)?;
                 while !blocks.docs().is_empty() {
-                    blocks.docs().iter().for_each(|document| show(base + document));
+                    blocks.docs().iter().for_each(|document| visit(base + document));
                     blocks.advance();
                 }
             }
@@ -103,8 +104,8 @@ impl<'l> Postings<'l> {
         Ok(())
     }
 
-    /// Returns false if an earlier read has shown that none of the sorted `documents` contains the
-    /// term.
+    /// Returns whether any of `documents`, which must be sorted, may contain the term. The result
+    /// is `false` only if an earlier read has already ruled them all out.
     #[inline]
     pub fn may_contain_any(&self, documents: &[u32]) -> bool {
         let (before, behind) = self.gap.get();
@@ -120,8 +121,8 @@ impl<'l> Postings<'l> {
         }
     }
 
-    /// Calls `show` with the index and term frequency of each of `documents` that contains the
-    /// term. The documents must be sorted and belong to this layer.
+    /// For each document in `documents` that contains the term, calls `show` with its position in
+    /// the slice and the term's frequency. The documents must be sorted and belong to this layer.
     #[inline]
     pub fn for_each_frequency(
         &self,
@@ -146,13 +147,13 @@ impl<'l> Postings<'l> {
         Ok(())
     }
 
-    /// Adds the term's positions in `documents` to `found`. The documents must meet the same
+    /// Adds the term's positions in `documents` to `output`. The documents must meet the same
     /// requirements as for [`for_each_frequency`](Postings::for_each_frequency).
-    pub fn collect_positions(&self, documents: &[u32], found: &mut Positions) -> Result<()> {
+    pub fn collect_positions(&self, documents: &[u32], output: &mut Positions) -> Result<()> {
         let (segment, info) = match &self.source {
             Source::Stored(segment, info) => (segment, info),
             Source::Buffered(list) => {
-                self.shared(list, documents).for_each(|(place, all)| found.add(place as u32, all));
+                self.shared(list, documents).for_each(|(place, all)| output.add(place as u32, all));
                 return Ok(());
             }
         };
@@ -169,7 +170,7 @@ impl<'l> Postings<'l> {
                     (last + 1, offset + u64::from(blocks.freqs().iter().sum::<u32>()));
                 blocks.advance();
             } else {
-                found.add_block(
+                output.add_block(
                     &mut reader,
                     offset,
                     blocks.freqs(),

@@ -41,10 +41,12 @@ impl Segment {
         })
     }
 
-    pub(crate) fn open_reserved(claim: SegmentFilesGuard) -> Result<Segment> {
-        let files = EXTENSIONS.iter().map(|it| ChecksummedFile::open(claim.disk(), claim.path(it)));
+    pub(crate) fn open_reserved(reservation: SegmentFilesGuard) -> Result<Segment> {
+        let files = EXTENSIONS
+            .iter()
+            .map(|it| ChecksummedFile::open(reservation.disk(), reservation.path(it)));
         let segment = Segment::from_files(files)?;
-        Ok(Segment { claim: Some(claim), ..segment })
+        Ok(Segment { claim: Some(reservation), ..segment })
     }
 
     pub(crate) fn from_files(
@@ -132,13 +134,13 @@ impl Segment {
         self.table.column_count()
     }
 
-    pub(crate) fn column(&self, number: usize) -> Result<Column<'_>> {
-        self.table.column(&self.files[COLUMNS], number)
+    pub(crate) fn column(&self, index: usize) -> Result<Column<'_>> {
+        self.table.column(&self.files[COLUMNS], index)
     }
 }
 
-/// Returns the corruption recorded by any of `files`. If there is none, blames the first file,
-/// because tantivy's errors do not identify one.
+/// Returns the corruption error that has been recorded for any of `files`. If there is none, marks
+/// the first file as corrupt, because tantivy's errors do not say which file caused them.
 fn fail(files: &[Arc<ChecksummedFile>], detail: impl Display) -> PostingsError {
     files
         .iter()

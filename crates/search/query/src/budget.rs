@@ -8,7 +8,7 @@ use crate::error::Result;
 
 /// Number of work units between timeout checks. One unit represents up to a microsecond of work.
 pub const CHECK_INTERVAL: usize = 1000;
-/// Number of bytes that one unit of work copies or compares.
+/// Copying or comparing this many bytes counts as one unit of work.
 pub const BYTES_PER_WORK_UNIT: usize = 256;
 /// Maximum cost, in work units, of a slice that is sorted in one call. Larger slices are split so
 /// that the budget can be checked in between.
@@ -71,9 +71,9 @@ pub fn sort_within_budget<T>(
     Ok(())
 }
 
-/// Returns the `weight` argument for [`sort_within_budget`], given the number of bytes that a comparison reads
-/// from each item.
-pub fn comparison_weight(bytes: impl ExactSizeIterator<Item = usize>) -> usize {
-    let count = bytes.len().max(1);
-    1 + bytes.sum::<usize>() / count / BYTES_PER_WORK_UNIT
+/// Returns the `weight` argument for [`sort_within_budget`], given the number of bytes that a
+/// comparison reads from each item.
+pub fn comparison_weight(item_sizes: impl ExactSizeIterator<Item = usize>) -> usize {
+    let count = item_sizes.len().max(1);
+    1 + item_sizes.sum::<usize>() / count / BYTES_PER_WORK_UNIT
 }

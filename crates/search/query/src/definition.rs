@@ -46,8 +46,9 @@ impl IndexDefinition {
         IndexDefinition::check_length(words.args())?;
         let parse = || {
             let schema = Arc::new(Schema::parse(words.args())?);
-            // Create each vector index once as a test. A panic is caught here, but not later when
-            // every node creates the same index.
+            // Create and discard each vector index to check that creating it does not panic. A
+            // panic is caught here, but would not be caught later, when every node creates the same
+            // index.
             for field in &schema.fields {
                 if let FieldKind::Vector(vector) = field.kind {
                     VectorIndex::new(vector.shape);

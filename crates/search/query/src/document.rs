@@ -19,8 +19,8 @@ use crate::words::parse_number;
 /// Maximum total size of the indexed values of one key, in bytes. The limit is needed because
 /// searches wait while a key is indexed, and many fields can index the same value.
 const MAX_INDEXED: usize = 16 << 20;
-/// Maximum number of bytes by which the matches of a JSON path may exceed the size of their
-/// document.
+/// Limits the total size of the values that a JSON path matches. They may be at most this many
+/// bytes larger than the document itself.
 const MAX_REPEATED: usize = 16 << 20;
 /// Maximum memory of a parsed JSON document, in bytes.
 const LARGEST_TREE: usize = 256 << 20;
@@ -108,10 +108,16 @@ impl KeyContent {
 }
 
 impl<'m> ContentReader<'m> {
-    pub fn new(content: KeyContent, memory: &'m dyn SearchBudget) -> ContentReader<'m> {
+    pub fn new(content: KeyContent, budget: &'m dyn SearchBudget) -> ContentReader<'m> {
         let length = if let KeyContent::Json(text) = &content { text.len() } else { 0 };
         let steps = Cell::new(FREE_STEPS + STEPS_PER_BYTE * length);
-        ContentReader { content, parsed: OnceCell::new(), steps, memory, failure: OnceCell::new() }
+        ContentReader {
+            content,
+            parsed: OnceCell::new(),
+            steps,
+            memory: budget,
+            failure: OnceCell::new(),
+        }
     }
 
     fn reserve(&self, bytes: usize) -> Extracted<()> {
@@ -143,8 +149,8 @@ impl<'m> ContentReader<'m> {
             let mut budget = WorkBudget::new(&mut grant).with_remaining_steps(self.steps.get());
             let found = path.select_with_budget(root, &mut budget);
             let left = budget.remaining_steps();
-            // Charge the steps to the search budget. One short JSON path never triggers a timeout
-            // check on its own, but a request can contain many of them.
+            // Charge the JSON path's evaluation steps to the search budget. A short path never
+            // triggers a timeout check on its own, but a request can contain many short paths.
             self.memory.spend(self.steps.replace(left).saturating_sub(left) / 16)?;
             found.map_err(|error| error.to_string())
         });
@@ -312,8 +318,8 @@ impl Document {
         let content = content.ok_or_else(|| "the key is too large".to_owned());
         let document = content
             .and_then(|it| Document::from_reader(schema, key, &ContentReader::new(it, memory)));
-        // Check the memory limit again. If it was hit during extraction, the error may have been
-        // mistaken for a missing value or a non-matching filter.
+        // Check the memory limit again. If the limit was reached during extraction, the resulting
+        // error may have been mistaken for a missing value or for a filter that did not match.
         memory.reserve(0)?;
         document
     }

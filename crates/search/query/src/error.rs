@@ -51,9 +51,9 @@ pub fn invalid_request(text: impl Into<String>) -> SearchError {
     SearchError::Invalid(text.into())
 }
 
-/// Fails if `count` exceeds `most`.
-pub(crate) fn check_limit(count: usize, most: usize, what: &'static str) -> Result<()> {
-    if count > most { Err(SearchError::Limit { what, most }) } else { Ok(()) }
+/// Fails if `count` exceeds `limit`.
+pub(crate) fn check_limit(count: usize, limit: usize, what: &'static str) -> Result<()> {
+    if count > limit { Err(SearchError::Limit { what, most: limit }) } else { Ok(()) }
 }
 
 /// Prepares a client's argument for an error message by truncating it and replacing line breaks.

@@ -6,12 +6,16 @@ use crate::error::SearchError;
 use crate::request::{ParsedSearch, ResultOptions};
 use crate::row::{Row, SearchResults, Value, format_number};
 
-pub fn write_search_results(listing: &ResultOptions, found: &SearchResults, reply: &mut Reply<'_>) {
+pub fn write_search_results(
+    options: &ResultOptions,
+    results: &SearchResults,
+    reply: &mut Reply<'_>,
+) {
     let ResultOptions { shows_content, shows_scores, shows_payloads, shows_sort_keys, .. } =
-        *listing;
+        *options;
     let shown = [shows_content, shows_scores, shows_payloads, shows_sort_keys];
     let parts = 1 + shown.into_iter().filter(|is_shown| *is_shown).count();
-    write_results(found.total, &found.rows, None, parts, reply, |row, reply| {
+    write_results(results.total, &results.rows, None, parts, reply, |row, reply| {
         named(reply, "id").bulk(&row.key);
         if shows_scores {
             named(reply, "score").double(row.rank.score);

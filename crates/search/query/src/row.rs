@@ -80,8 +80,8 @@ impl Direction {
 }
 
 impl Value {
-    /// Returns the value to use in comparisons and arithmetic, which for a JSON value is its
-    /// scalar.
+    /// Returns the value to use in comparisons and arithmetic. For a JSON value, this is its scalar
+    /// form rather than its text.
     pub(crate) fn as_operand(&self) -> &Value {
         if let Value::Json(json) = self { &json.0 } else { self }
     }
@@ -195,19 +195,20 @@ pub(crate) fn format_number(number: f64) -> String {
     }
 }
 
-/// Returns the work units needed to find `name` by a linear scan over `names` entries.
-pub fn lookup_cost(names: usize, name: &[u8]) -> usize {
-    names * (4 + name.len()) / BYTES_PER_WORK_UNIT
+/// Returns the cost to charge to the search budget for finding `name` by a linear scan over
+/// `name_count` entries.
+pub fn lookup_cost(name_count: usize, name: &[u8]) -> usize {
+    name_count * (4 + name.len()) / BYTES_PER_WORK_UNIT
 }
 
 impl Row {
     /// Returns a field like [`get`](Row::get), and charges the cost of finding and reading it to
-    /// `memory`.
-    pub(crate) fn get_with_budget(&self, name: &[u8], memory: &dyn SearchBudget) -> Result<&Value> {
+    /// `budget`.
+    pub(crate) fn get_with_budget(&self, name: &[u8], budget: &dyn SearchBudget) -> Result<&Value> {
         let value = self.get(name);
         let units =
             1 + lookup_cost(self.fields.len(), name) + value.memory_usage() / BYTES_PER_WORK_UNIT;
-        memory.spend(units).map(|()| value)
+        budget.spend(units).map(|()| value)
     }
 
     pub(crate) fn get(&self, name: &[u8]) -> &Value {

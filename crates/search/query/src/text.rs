@@ -91,15 +91,15 @@ pub(crate) fn is_word_byte(byte: u8) -> bool {
     byte.is_ascii_alphanumeric() || byte == b'_' || !byte.is_ascii()
 }
 
-/// Reads bytes while `is_part` accepts them, and also accepts any non-alphanumeric byte escaped by
-/// a backslash. Returns the unescaped text and the number of input bytes consumed.
-pub(crate) fn read_escaped(text: &[u8], is_part: impl Fn(u8) -> bool) -> (Vec<u8>, usize) {
+/// Reads bytes while `accepts_byte` accepts them, and also accepts any non-alphanumeric byte
+/// escaped by a backslash. Returns the unescaped text and the number of input bytes consumed.
+pub(crate) fn read_escaped(text: &[u8], accepts_byte: impl Fn(u8) -> bool) -> (Vec<u8>, usize) {
     let mut word = Vec::new();
     let mut length = 0;
     loop {
         let (byte, step) = match text[length..] {
             [b'\\', sign, ..] if !sign.is_ascii_alphanumeric() => (sign, 2),
-            [byte, ..] if is_part(byte) => (byte, 1),
+            [byte, ..] if accepts_byte(byte) => (byte, 1),
             _ => return (word, length),
         };
         word.push(byte);
@@ -149,8 +149,9 @@ fn leading_chinese_char(text: &[u8]) -> Option<char> {
 pub(crate) fn lower_case(mut text: Vec<u8>) -> Vec<u8> {
     match str::from_utf8(&text) {
         Ok(unicode) if !unicode.is_ascii() => {
-            // Convert each character separately. `str::to_lowercase` depends on the following
-            // letter, so a prefix might no longer match its word.
+            // Convert each character separately. With `str::to_lowercase`, the result for a letter
+            // can depend on the next letter, so a lowercased prefix might no longer match the
+            // lowercased word.
             unicode.chars().flat_map(char::to_lowercase).collect::<String>().into_bytes()
         }
         _ => {
@@ -177,8 +178,9 @@ mod tests {
         assert_eq!(String::from_utf8(greek.stem("αντίθετε".as_bytes())).unwrap(), "ανετ");
     }
 
-    /// Stemmers keep byte offsets while they modify a word, so this test generates words with
-    /// several affixes and with characters of every UTF-8 length.
+    /// Stemmers hold byte offsets into a word while they modify it, which can make the offsets
+    /// invalid. This test therefore generates words with several affixes and with characters of
+    /// every UTF-8 length.
     #[test]
     fn no_word_makes_a_stemmer_panic() {
         const LATIN: &str = "a e i o u y b d g k l m n r s t ä å ã ç é ë î ı ö ø ő ş ș ü ß ' qu ij \

@@ -25,8 +25,8 @@ impl IndexInfo {
         IndexInfo(map(describe(name, (index, counts), 1.0, protocol)))
     }
 
-    /// Builds the reply for an index that is empty because it ran out of memory. `why` is reported
-    /// as the last indexing error.
+    /// Builds the `FT.INFO` reply for an index that was emptied because it ran out of memory. `why`
+    /// is reported as the last indexing error.
     pub fn for_empty_index(
         name: &[u8],
         schema: &Arc<Schema>,

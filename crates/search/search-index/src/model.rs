@@ -35,13 +35,13 @@ impl ReferenceModel<'_> {
         }
     }
 
-    pub fn distance(&self, to: &SimilarityQuery) -> Option<f32> {
+    pub fn distance(&self, query: &SimilarityQuery) -> Option<f32> {
         let (FieldKind::Vector(kind), FieldValues::Vectors(all)) =
-            (self.schema.fields[to.field].kind, self.values(to.field))
+            (self.schema.fields[query.field].kind, self.values(query.field))
         else {
             return None;
         };
-        all.iter().map(|vector| kind.shape.metric.distance(vector, &to.vector)).reduce(f32::min)
+        all.iter().map(|vector| kind.shape.metric.distance(vector, &query.vector)).reduce(f32::min)
     }
 
     fn values(&self, field: FieldNumber) -> &FieldValues {
@@ -106,8 +106,8 @@ impl ReferenceModel<'_> {
         let mut all: Vec<Option<(FieldNumber, &[u8])>> = Vec::new();
         let mut choices = vec![Vec::new()];
         for (field, text) in self.texts().filter(|it| self.schema.fields[it.0].is_text()) {
-            // Positions continue from one field to the next, but multiple values of the same field
-            // are separated by a large gap.
+            // Word positions continue from one field to the next, but multiple values of the same
+            // field are separated by a large gap.
             if all.iter().flatten().any(|(earlier, _)| *earlier == field) {
                 all.extend([None; 100]);
             }

@@ -48,8 +48,8 @@ impl TermNamespace {
         TermNamespace([kind as u8, (field >> 8) as u8, field as u8, 0])
     }
 
-    /// Returns this namespace for the given language. Stemmed fields need this, because a word's
-    /// stem depends on its document's language.
+    /// Returns a copy of this namespace that is specific to `language`. Stemmed fields need one
+    /// namespace per language, because a word's stem depends on the language of its document.
     pub fn with_language(mut self, language: u8) -> TermNamespace {
         self.0[3] = language;
         self
@@ -61,7 +61,8 @@ impl TermNamespace {
         term
     }
 
-    /// Encodes a term like [`encode_term`](TermNamespace::encode_term), but reuses an existing buffer.
+    /// Encodes a term like [`encode_term`](TermNamespace::encode_term), but reuses an existing
+    /// buffer.
     pub fn encode_term_into(self, text: &[u8], term: &mut Vec<u8>) {
         term.clear();
         term.extend(self.0);
@@ -84,9 +85,9 @@ pub fn hash(text: &[u8]) -> [u8; 16] {
 }
 
 /// Returns the word term to which a [`TermKind::Form`] link points.
-pub fn stem_link_target(form: &[u8]) -> Vec<u8> {
-    let word = form.rsplit(|byte| *byte == STEM_END).next().unwrap_or_default();
-    [&[TermKind::Word as u8], &form[1..HEADER], word].concat()
+pub fn stem_link_target(link_term: &[u8]) -> Vec<u8> {
+    let word = link_term.rsplit(|byte| *byte == STEM_END).next().unwrap_or_default();
+    [&[TermKind::Word as u8], &link_term[1..HEADER], word].concat()
 }
 
 /// Maps a float to an integer with the same sort order.

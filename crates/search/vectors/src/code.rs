@@ -1,5 +1,5 @@
 //! Scalar quantization of vectors to one byte per dimension, and the distance bounds derived from
-//! the resulting codes.
+//! the quantized vectors.
 //!
 //! A vector is represented as `scale * digits + residual`, where the digits are signed bytes. Only
 //! the norm of the residual is stored. By the Cauchy–Schwarz inequality, that norm bounds the error
@@ -42,8 +42,9 @@ impl<'a> QuantizedVector<'a> {
     }
 }
 
-/// Reads a little-endian `u32` in a form that compiles to a single load. `array::from_fn` was not
-/// inlined, and took a third of the running time.
+/// Reads a little-endian `u32`. The bytes are listed explicitly so that this compiles to a single
+/// load. A version that used `array::from_fn` was not inlined, and took a third of the running
+/// time.
 #[inline(always)]
 fn word(row: &[i8], at: usize) -> u32 {
     u32::from_le_bytes([row[at] as u8, row[at + 1] as u8, row[at + 2] as u8, row[at + 3] as u8])
@@ -174,8 +175,8 @@ struct Approximation {
     residual: f64,
 }
 
-/// A quantized query vector. Its quantization error is itself quantized and kept, which halves the
-/// width of the distance bounds.
+/// A quantized query vector. The error of the first quantization is stored as a second quantized
+/// vector, which makes the bounds on distances twice as tight.
 pub(crate) struct Query {
     coder: Quantizer,
     first: Vec<i8>,
@@ -185,19 +186,19 @@ pub(crate) struct Query {
 }
 
 impl Query {
-    pub fn new(coder: Quantizer, vector: &[f32]) -> Query {
-        let exact = coder.widen(vector);
+    pub fn new(quantizer: Quantizer, vector: &[f32]) -> Query {
+        let exact = quantizer.widen(vector);
         let mut rest = exact.clone();
         let mut approximate = |length| {
-            let mut row = vec![0; coder.row_width()];
+            let mut row = vec![0; quantizer.row_width()];
             quantize(&mut rest, length, &mut row);
             let squares: f64 = exact.iter().zip(&rest).map(|(a, b)| (a - b) * (a - b)).sum();
             let residual = QuantizedVector::read(&row).residual;
             (row, Approximation { norm: squares.sqrt(), residual })
         };
-        let (first, coarse) = approximate(coder.length());
+        let (first, coarse) = approximate(quantizer.length());
         let (second, fine) = approximate(Length::Any);
-        Query { coder, first, second, coarse, fine }
+        Query { coder: quantizer, first, second, coarse, fine }
     }
 
     /// Returns the best estimate of the distance from the query to `code`.

@@ -23,26 +23,26 @@ enum Body {
 }
 
 impl VectorIndex {
-    /// Creates an empty index. Call [`Self::finish_loading`] after adding the initial documents with
-    /// [`Self::set_vectors`].
-    pub fn new(shape: VectorIndexConfig) -> VectorIndex {
-        let coder = Quantizer::new(shape.dimensions, shape.metric);
-        let body = match shape.graph {
+    /// Creates an empty index. Call [`Self::finish_loading`] after adding the initial documents
+    /// with [`Self::set_vectors`].
+    pub fn new(config: VectorIndexConfig) -> VectorIndex {
+        let coder = Quantizer::new(config.dimensions, config.metric);
+        let body = match config.graph {
             None => Body::Flat(Box::new(Nodes::new(coder))),
             Some(options) => Body::Graph(Box::new(Graph::new(coder, options))),
         };
         VectorIndex { body }
     }
 
-    /// Creates an empty index from the output of [`Self::save`], so that each saved vector regains
-    /// its edges when it is added again. The data is ignored if it is corrupt or was saved with a
-    /// different configuration.
-    pub fn from_saved_graph(shape: VectorIndexConfig, saved: &[u8]) -> VectorIndex {
-        let mut index = VectorIndex::new(shape);
+    /// Creates an index that has no vectors yet, but holds the graph written by [`Self::save`].
+    /// When a vector is added again, it reuses its saved edges. The data is ignored if it is
+    /// corrupt or was saved with a different configuration.
+    pub fn from_saved_graph(config: VectorIndexConfig, saved: &[u8]) -> VectorIndex {
+        let mut index = VectorIndex::new(config);
         if let Body::Graph(graph) = &mut index.body
             && graph.load(saved).is_none()
         {
-            return VectorIndex::new(shape);
+            return VectorIndex::new(config);
         }
         index
     }
@@ -111,8 +111,8 @@ impl VectorIndex {
         bytes
     }
 
-    /// Adds a new document like [`Self::set_vectors`], but from the output of [`Self::export_quantized_vectors`] on an index
-    /// with the same configuration.
+    /// Adds a new document like [`Self::set_vectors`], but from the output of
+    /// [`Self::export_quantized_vectors`] on an index with the same configuration.
     pub fn import_quantized_vectors(&mut self, document: u32, codes: &[u8]) {
         let vectors = codes.chunks_exact(8 + self.nodes().coder.row_width());
         for (fingerprint, code) in vectors.filter_map(<[u8]>::split_first_chunk) {
@@ -122,8 +122,8 @@ impl VectorIndex {
         }
     }
 
-    /// Signals that all initial documents have been added. Saved nodes whose vectors were not added
-    /// again are removed.
+    /// Signals that all initial documents have been added. A node of the saved graph is removed if
+    /// its vector was not added again during loading.
     pub fn finish_loading(&mut self) {
         if let Body::Graph(graph) = &mut self.body {
             graph.finish_loading();
@@ -151,7 +151,8 @@ impl VectorIndex {
     }
 
     /// Returns the documents that may be among the `k` nearest, in ascending order of `at_least`. A
-    /// graph search can miss some, but returns at least `k` if that many exist.
+    /// graph search can miss some of the nearest documents, but it returns at least `k` documents
+    /// if that many exist.
     pub fn find_nearest(
         &self,
         probe: &VectorQuery<'_>,
@@ -160,8 +161,9 @@ impl VectorIndex {
         if k == 0 { Ok(Vec::new()) } else { self.search(probe, SearchGoal::Nearest(k)) }
     }
 
-    /// Returns the documents with `at_least <= radius`, in ascending order of that bound. A graph
-    /// search continues until it has passed `radius * (1 + epsilon)`, and can miss some.
+    /// Returns the documents whose lower distance bound, `at_least`, is at most `radius`, sorted by
+    /// that bound. A graph search continues until it reaches distances beyond
+    /// `radius * (1 + epsilon)`, but may still miss some matching documents.
     pub fn find_within_radius(
         &self,
         probe: &VectorQuery<'_>,

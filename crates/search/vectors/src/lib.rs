@@ -1,12 +1,13 @@
 //! Nearest-neighbor search over quantized vectors, by exhaustive scan or in a proximity graph.
 //!
-//! Exact vectors take a lot of memory, so they stay with the caller. An index stores only a code
-//! with one byte per dimension, and reports each distance as a lower and an upper bound that
-//! enclose the exact value.
+//! The original, full-precision vectors take a lot of memory, so the caller stores them. An index
+//! stores only a quantized copy with one byte per dimension, and reports each distance as a lower
+//! and an upper bound that enclose the exact value.
 //!
-//! The caller reads exact vectors in order of their lower bounds, and stops once `k` exact
-//! distances are below the next bound. For example, if `k` is 1, the first candidate's exact
-//! distance is 0.30 and the second candidate's lower bound is 0.35, one read is enough.
+//! The caller reads the candidates' full-precision vectors in order of their lower bounds, and
+//! stops once `k` exact distances are below the next lower bound. For example, suppose that `k`
+//! is 1. If the first candidate's exact distance is 0.30 and the second candidate's lower bound is
+//! 0.35, one read is enough.
 //!
 //! This crate uses no threads, files or clocks. See `docs/decisions/search.md`.
 

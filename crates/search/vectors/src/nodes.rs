@@ -41,10 +41,10 @@ pub(crate) struct Nodes {
 }
 
 impl Nodes {
-    pub fn new(coder: Quantizer) -> Nodes {
+    pub fn new(quantizer: Quantizer) -> Nodes {
         Nodes {
-            coder,
-            codes: Rows::new(coder.row_width()),
+            coder: quantizer,
+            codes: Rows::new(quantizer.row_width()),
             owners: Rows::new(1),
             fingerprints: Rows::new(1),
             firsts: Rows::new(1),
@@ -94,7 +94,8 @@ impl Nodes {
         self.free.insert(node);
     }
 
-    /// Assigns `node` to `document`, and returns its code buffer for the caller to fill.
+    /// Assigns `node` to `document`, and returns the buffer into which the caller must write the
+    /// node's quantized vector.
     pub fn assign_to_document(&mut self, node: u32, document: u32) -> &mut [i8] {
         self.firsts.grow_to(document + 1);
         let next = std::mem::replace(&mut self.firsts[document], Link::to(node));
@@ -108,7 +109,8 @@ impl Nodes {
         self.codes.row(node).iter().map(|byte| *byte as u8)
     }
 
-    /// Detaches all nodes from `document` and returns them. Their codes are left intact.
+    /// Detaches all nodes from `document` and returns them. Their quantized vectors are left
+    /// intact.
     pub fn detach_document(&mut self, document: u32) -> Vec<u32> {
         let nodes: Vec<u32> = self.document_nodes(document).collect();
         for &node in &nodes {
@@ -143,8 +145,8 @@ impl Nodes {
         QuantizedVector::read(self.codes.row(node))
     }
 
-    /// Prefetches the codes of `nodes` by reading one byte per cache line, so that the cache misses
-    /// overlap. A real prefetch instruction would require `unsafe`.
+    /// Prefetches the quantized vectors of `nodes` by reading one byte per cache line, so that the
+    /// cache misses overlap. A real prefetch instruction would require `unsafe`.
     #[inline]
     pub fn prefetch(&self, nodes: &[u32]) {
         let mut sum = 0;

@@ -52,7 +52,8 @@ pub(crate) struct CandidateSet<'a> {
     limit: f32,
     /// The `k` smallest upper bounds seen so far, each from a different document.
     best: BinaryHeap<UpperBound>,
-    /// The candidate documents so far, each with the lower distance bound of one of its vectors.
+    /// The candidate documents found so far. Each is paired with a lower bound on the distance from
+    /// the query to one of its vectors.
     kept: Vec<(u32, f32)>,
     until_poll: usize,
 }

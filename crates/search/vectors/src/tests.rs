@@ -17,7 +17,7 @@ const GRAPH: Option<GraphOptions> = Some(GraphOptions { m: 8, ef_construction: 6
 /// a scan.
 const LARGE: u32 = 3000;
 
-/// An index and its exact vectors.
+/// A vector index, together with the original vectors that were added to it.
 struct Model {
     shape: VectorIndexConfig,
     index: VectorIndex,

@@ -15,7 +15,8 @@ use crate::{
 pub struct BackupSchedule {
     /// The interval between full backups.
     pub every: Duration,
-    /// The retention period. Every point in time within this period before now remains restorable.
+    /// The retention period. The data can be restored to any point in time that is at most this far
+    /// in the past.
     pub keep: Duration,
 }
 
@@ -38,8 +39,12 @@ pub struct FullBackupWriter<'a> {
 }
 
 impl<'a> FullBackupWriter<'a> {
-    pub(crate) fn begin(archive: &'a Archive, shard: u16, began: u64) -> FullBackupWriter<'a> {
-        let attempt = BackupAttempt { shard, began, random: RandomState::new().hash_one(began) };
+    pub(crate) fn begin(archive: &'a Archive, shard: u16, started_at: u64) -> FullBackupWriter<'a> {
+        let attempt = BackupAttempt {
+            shard,
+            began: started_at,
+            random: RandomState::new().hash_one(started_at),
+        };
         FullBackupWriter { archive, attempt, written: 0, bytes: Vec::new() }
     }
 
@@ -84,7 +89,8 @@ impl<'a> FullBackupWriter<'a> {
 /// Removes a shard's obsolete backup objects, and takes a new full backup if one is due or if a log
 /// gap or shard split has occurred since the last one. Returns the newest full backup.
 ///
-/// The shard's log must have been [shipped](crate::LogShipper::upload_changes) before `catalog` was read.
+/// The shard's log must have been [shipped](crate::LogShipper::upload_changes) before `catalog` was
+/// read.
 pub fn maintain_backups(
     archive: &Archive,
     catalog: &Catalog,
@@ -103,9 +109,9 @@ pub fn maintain_backups(
             catalog.contiguous_log_parts(number, full.position, u64::MAX),
             Err(Error::Gap { .. })
         );
-        // A shard split requires a new full backup. A backup from before the split covers both
-        // halves, so while restores still use it, the other half cannot recover from a gap in its
-        // log by taking its own backup.
+        // A shard split requires a new full backup. A backup from before the split covers the slots
+        // of both resulting shards. As long as restores use that backup, the other shard cannot
+        // recover from a gap in its log by taking a full backup of its own.
         let was_split = catalog.log_parts(number).last().is_some_and(|it| it.slots != full.slots);
         !has_gap && !was_split && now < full.time + schedule.every.as_millis() as u64
     };
@@ -120,8 +126,8 @@ fn write(archive: &Archive, shard: &dyn BackupSource, began: u64) -> Result<Full
     pieces.complete(copied)
 }
 
-/// Removes the objects of a shard that are not needed to restore to the timestamp `oldest` or any
-/// later one.
+/// Removes a shard's old backup objects, keeping those that are needed to restore to any point from
+/// the timestamp `oldest` onwards.
 fn remove_old(archive: &Archive, catalog: &Catalog, shard: u16, oldest: u64) -> Result<()> {
     let remove_pieces = |attempt| archive.remove_backup_parts(catalog, attempt);
     catalog

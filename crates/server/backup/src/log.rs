@@ -13,8 +13,8 @@ use crate::{
 
 /// The position at which the change stream begins for a shard that was created by a split.
 pub(crate) const ORIGIN: ChangeStreamPosition = ChangeStreamPosition { time: 0, number: 1 };
-/// Limits how many times one `upload_changes` call reads the change stream while the system clock is earlier
-/// than the newest timestamp in the backup.
+/// Maximum number of change stream reads in one `upload_changes` call. The limit applies only while
+/// the system clock is behind the newest timestamp in the backup.
 const MAX_READS_AFTER_CLOCK_JUMP: usize = 256;
 
 /// The data source for a backup: a shard of which this server is the leader.
@@ -89,8 +89,9 @@ impl LogShipper {
         let before_step = self.newest.map(|newest| newest.until).filter(|until| *until > time);
         let mut bytes = Vec::new();
         let mut reads = 0;
-        // When a log part is closed early, more changes with its last timestamp may still follow,
-        // so it must not be marked as complete for that millisecond.
+        // If a log part is closed early, more changes may follow with the same timestamp as its
+        // last change. The part is therefore marked as complete only up to the previous
+        // millisecond.
         let cut =
             |part: LogPart| LogPart { until: time.min(part.last.time.saturating_sub(1)), ..part };
         loop {

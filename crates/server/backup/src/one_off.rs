@@ -35,8 +35,8 @@ impl OneOffBackup {
     }
 
     /// Starts an attempt to back up one shard. Call [`FullBackupWriter::complete`] to finish it.
-    pub fn begin_shard(&self, shard: u16, began: u64) -> FullBackupWriter<'_> {
-        FullBackupWriter::begin(&self.archive, shard, began)
+    pub fn begin_shard(&self, shard: u16, started_at: u64) -> FullBackupWriter<'_> {
+        FullBackupWriter::begin(&self.archive, shard, started_at)
     }
 
     /// Deletes the objects left by failed attempts and writes the completion marker, which makes
@@ -62,9 +62,9 @@ impl OneOffBackup {
 
 impl FullBackupWriter<'_> {
     /// Completes the full backup by writing its last piece and then its manifest.
-    pub fn complete(self, copied: ShardSnapshotInfo) -> Result<FullBackup> {
+    pub fn complete(self, snapshot_info: ShardSnapshotInfo) -> Result<FullBackup> {
         let archive = self.archive;
-        let ShardSnapshotInfo { position, time, slots, settings } = copied;
+        let ShardSnapshotInfo { position, time, slots, settings } = snapshot_info;
         let full = self.finish(position, time, slots)?;
         archive.put(&full.name(), settings.into_bytes()).map(|()| full)
     }

@@ -123,8 +123,9 @@ impl RestorePlan {
             steps.push(RestoreStep::Log { after: full.position, parts });
             for (shard, log) in catalog.logs.iter().filter(|(it, _)| **it > full.attempt.shard) {
                 let slots = log[0].slots;
-                // Replay the log of a shard created by a split only if its slots are not covered
-                // yet. At the target time, the original shard may still have owned those slots.
+                // Replay the log of a shard that was created by a split only if the logs selected
+                // so far do not cover its slots. At the time being restored, those slots may still
+                // have belonged to the original shard.
                 if full.slots.contains(slots)
                     && slots.first_uncovered_slot(reached.iter().copied()).is_some()
                 {
@@ -155,8 +156,9 @@ impl RestorePlan {
         let starts: Vec<u64> = catalog.fulls.iter().map(|full| full.time).collect();
         let mut windows: Vec<RangeInclusive<u64>> = Vec::new();
         for (index, &start) in starts.iter().enumerate().filter(|(_, it)| is_reached(**it)) {
-            // Until the next full backup, every restore starts from the same full backups, so only
-            // the logs limit the window. Find its end by binary search.
+            // All target times before the next full backup are restored from the same full backups,
+            // so only the logs determine how far this restorable time range extends. Find its end
+            // by binary search.
             let mut beyond = starts.get(index + 1).copied().unwrap_or(end + 1).max(start + 1);
             let mut last = if is_reached(beyond - 1) { beyond - 1 } else { start };
             while last + 1 < beyond {

@@ -67,8 +67,8 @@ impl RestorePlan {
                 continue;
             }
             let entries = read(archive, part.name())?;
-            // The part must start at or contain the position replayed so far. Otherwise it belongs
-            // to a divergent history of the shard.
+            // The position reached so far must be at the start of this log part or inside it.
+            // Otherwise, the part belongs to a divergent history of the shard.
             if part.after != after && !entries.iter().any(|entry| entry.position == after) {
                 return Err(Error::Gap { shard: part.shard, after }.into());
             }

@@ -45,8 +45,9 @@ use tokio::sync::Notify;
 
 /// A connection whose name starts with this prefix is treated as cluster-aware.
 ///
-/// Client libraries fetch the slot map on only one of their connections, so the others cannot be
-/// recognized by their commands. They do, however, give all connections the same name.
+/// Client libraries fetch the slot map on only one of their connections, so the commands on the
+/// other connections do not reveal that the client is cluster-aware. The libraries do, however,
+/// give all their connections the same name.
 const CLUSTER_CLIENT: &str = "cluster-client";
 
 /// Where a connection comes from.
@@ -75,10 +76,10 @@ impl ConnectionOrigin {
         }
     }
 
-    /// Returns whether a setting such as `enable-debug-command`, when set to `value`, grants access
-    /// to this client.
-    pub fn is_allowed_by(&self, value: EnabledFor) -> bool {
-        value == EnabledFor::All || value == EnabledFor::Local && self.is_local()
+    /// Returns whether a setting such as `enable-debug-command`, when set to `setting`, grants
+    /// access to this client.
+    pub fn is_allowed_by(&self, setting: EnabledFor) -> bool {
+        setting == EnabledFor::All || setting == EnabledFor::Local && self.is_local()
     }
 
     /// Returns the IP address against which failed logins are counted.
@@ -396,8 +397,9 @@ impl Client {
         self.has_broken_redirection.load(Ordering::Relaxed)
     }
 
-    /// Records this client as the author of its user's new ACL rules, identified by `hash`, and
-    /// then calls `store` to save them. The previous hash is restored if `store` fails.
+    /// Records that this client is changing the ACL rules of its own user, and then calls `store`
+    /// to save the new rules. `hash` is the hash of those rules. If `store` fails, the previously
+    /// recorded hash is restored.
     pub fn update_own_acl_rules<T, E>(
         &self,
         hash: u64,
@@ -407,9 +409,10 @@ impl Client {
         store().inspect_err(|_| self.own_rules.store(before, Ordering::Release))
     }
 
-    /// Returns whether `hash` matches the ACL rules that this client last set for its own user.
-    pub fn has_authored_acl_rules(&self, hash: u64) -> bool {
-        self.own_rules.load(Ordering::Acquire) == hash
+    /// Returns whether `rules_hash` matches the ACL rules that this client last set for its own
+    /// user.
+    pub fn has_authored_acl_rules(&self, rules_hash: u64) -> bool {
+        self.own_rules.load(Ordering::Acquire) == rules_hash
     }
 
     /// Clears the connection name and the per-client options, as required by `RESET`.

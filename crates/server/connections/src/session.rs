@@ -53,7 +53,7 @@ enum LoginState {
 
 pub struct Session {
     client: Arc<Client>,
-    /// The ACL user as which commands run.
+    /// The ACL user that the session is logged in as.
     login: Login,
     login_state: LoginState,
     login_error: LoginErrorDelay,
@@ -99,12 +99,14 @@ pub struct Session {
     announced: ReplconfOptions,
     /// The host at which Sentinels can reach the replica, if it has announced one.
     announced_host: Option<Box<str>>,
-    /// The snapshot or replication stream being sent to the client. No replies follow it.
+    /// The snapshot or replication stream being sent to the client. Once the transfer has started,
+    /// no further replies are sent on the connection.
     transfer: Option<ChunkReceiver>,
     tie: LeaderBinding,
     /// On a follower, the tunnel through which the leader now serves this client.
     tunnel: Option<Tunnel>,
-    /// On the leader, whether this client is tunneled through a follower.
+    /// Whether this client's connection is tunneled through a follower. This is set only on the
+    /// leader.
     is_tunnelled: bool,
     /// Whether the client is the web console, which cannot follow `MOVED` redirects.
     is_console: bool,
@@ -269,8 +271,8 @@ impl Session {
     }
 
     /// Sets which replicas may serve this session's reads.
-    pub fn set_read_preference(&mut self, replicas: ReadPreference) {
-        self.reads = replicas;
+    pub fn set_read_preference(&mut self, preference: ReadPreference) {
+        self.reads = preference;
     }
 
     /// Stops processing requests, and closes the connection after its last reply is sent. This

@@ -47,8 +47,8 @@ pub struct CommandStats {
 impl CommandStats {
     /// Records one call of the command. Only the worker that owns these statistics may call this.
     #[inline]
-    pub fn record_call(&self, took: Duration, outcome: CommandOutcome) {
-        self.nanos.record_single_writer(took.as_nanos() as u64);
+    pub fn record_call(&self, elapsed: Duration, outcome: CommandOutcome) {
+        self.nanos.record_single_writer(elapsed.as_nanos() as u64);
         if outcome == CommandOutcome::Failed {
             self.failed.fetch_add(1, Ordering::Relaxed);
         }
@@ -160,9 +160,9 @@ impl WorkerStats {
     /// Records one call of a command. Like the other recording methods, this may only be called by
     /// the owning worker.
     #[inline]
-    pub fn record_call(&self, id: CommandId, took: Duration, outcome: CommandOutcome) {
+    pub fn record_call(&self, id: CommandId, elapsed: Duration, outcome: CommandOutcome) {
         add_unshared(&self.ran, 1);
-        self.command_stats(id).record_call(took, outcome);
+        self.command_stats(id).record_call(elapsed, outcome);
     }
 
     /// Counts a request that has to wait for a disk read.
@@ -187,9 +187,9 @@ impl WorkerStats {
 
     /// Records how long the clients of `count` requests waited for their replies.
     #[inline]
-    pub fn record_reply_latency(&self, kind: TimedRequestKind, wait: Duration, count: u32) {
+    pub fn record_reply_latency(&self, kind: TimedRequestKind, latency: Duration, count: u32) {
         if count > 0 {
-            self.waits(kind).record_many_single_writer(wait.as_nanos() as u64, u64::from(count));
+            self.waits(kind).record_many_single_writer(latency.as_nanos() as u64, u64::from(count));
         }
     }
 
@@ -398,9 +398,9 @@ impl Stats {
     }
 
     /// Returns the number of keys that have expired since the last reset, given the lifetime total
-    /// `all`.
-    pub fn expired_keys_since_reset(&self, all: u64) -> u64 {
-        all.saturating_sub(self.expired_before.load(Ordering::Relaxed))
+    /// `lifetime_total`.
+    pub fn expired_keys_since_reset(&self, lifetime_total: u64) -> u64 {
+        lifetime_total.saturating_sub(self.expired_before.load(Ordering::Relaxed))
     }
 
     /// Returns the number of requests for unknown commands.
@@ -418,8 +418,8 @@ impl Stats {
         sums
     }
 
-    pub fn reset(&self, expired: u64) {
-        self.expired_before.store(expired, Ordering::Relaxed);
+    pub fn reset(&self, expired_key_count: u64) {
+        self.expired_before.store(expired_key_count, Ordering::Relaxed);
         for worker in &self.workers {
             for command in &worker.commands {
                 command.nanos.reset();

@@ -49,8 +49,9 @@ pub struct ObjectStorage {
 }
 
 impl ObjectStorage {
-    /// Creates a client for the storage at `url` without sending any request. A request fails once
-    /// `is_cancelled`, which receives the time that the request has waited so far, returns true.
+    /// Creates a client for the storage at `url` without sending any request. While a request is
+    /// pending, `is_cancelled` is called with the time that the request has waited so far. If it
+    /// returns `true`, the request fails.
     pub fn open(
         url: &str,
         is_cancelled: impl Fn(Duration) -> bool + Send + Sync + 'static,

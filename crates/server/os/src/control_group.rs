@@ -28,8 +28,8 @@ pub fn read_cgroup_memory() -> Option<CgroupMemory> {
 fn memory_in(groups: &str, mounts: &Path) -> Option<CgroupMemory> {
     let of_line = |line: &str| {
         let (controllers, path) = line.split_once(':')?.1.split_once(':')?;
-        // Check every ancestor, because a container often has its own cgroup at the mount point
-        // while the reported path is the one on the host.
+        // Check every ancestor of the cgroup path. Inside a container, the reported path is often
+        // the one on the host, whereas the container's cgroup is found directly at the mount point.
         let folders = |mount: PathBuf| {
             let ancestors = Path::new(path.trim_start_matches('/')).ancestors();
             ancestors.map(move |ancestor| mount.join(ancestor))

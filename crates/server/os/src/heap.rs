@@ -4,14 +4,15 @@
 //! retain up to 64 MiB at its top, which `malloc_trim` does not release. In a 256 MB container,
 //! fifteen arenas retained 61 MB after a backup and a snapshot.
 
-/// Each arena may retain the usable memory divided by this number.
+/// Each allocator arena may retain freed memory of up to `1 / RETENTION_DIVISOR` of the process's
+/// usable memory.
 const RETENTION_DIVISOR: u64 = 256;
 const MIN_RETAINED_BYTES: u64 = 1 << 20;
 /// glibc's own limit on the free memory that an arena retains, in bytes.
 const MAX_RETAINED_BYTES: u64 = 64 << 20;
 
-/// Limits the freed memory that the allocator retains, in proportion to the `usable_memory` of the
-/// process in bytes.
+/// Limits how much freed memory the allocator retains. The limit is proportional to
+/// `usable_memory`, the number of bytes that the process can use.
 pub fn limit_retained_memory(usable_memory: u64) {
     let kept = (usable_memory / RETENTION_DIVISOR).max(MIN_RETAINED_BYTES);
     if kept < MAX_RETAINED_BYTES {
@@ -21,8 +22,8 @@ pub fn limit_retained_memory(usable_memory: u64) {
 
 #[cfg(all(target_os = "linux", target_env = "gnu"))]
 fn keep_at_most(bytes: libc::c_int) {
-    // Blocks above the mmap threshold get their own mapping. Keep it at half the trim threshold, as
-    // glibc does by default.
+    // Blocks above the mmap threshold get their own mapping. Keep that threshold at half the trim
+    // threshold, as glibc does by default.
     for (option, value) in [(libc::M_TRIM_THRESHOLD, bytes), (libc::M_MMAP_THRESHOLD, bytes / 2)] {
         // SAFETY: `mallopt` takes no pointers. The allocator works correctly with any thresholds,
         // and adjusts these two itself while other threads are running.

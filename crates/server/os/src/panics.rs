@@ -34,7 +34,8 @@ pub fn exit_on_panic(exit_code: i32) {
             thread::sleep(TIMEOUT);
             std::process::exit(exit_code);
         });
-        // Flush first, because a full queue would drop the one line that explains the exit.
+        // Flush the log queue before logging the panic. If the queue were full, the only message
+        // that explains the exit would be dropped.
         crate::logging::flush();
         log(panic, &place, None);
         crate::logging::flush();
@@ -42,8 +43,8 @@ pub fn exit_on_panic(exit_code: i32) {
     }));
 }
 
-/// Logs a panic. `times` is the number of contained panics at this source location, or `None` for a
-/// fatal panic.
+/// Logs a panic. If the process survives the panic, `times` is the number of panics caught at this
+/// source location so far. It is `None` for a fatal panic.
 fn log(panic: &PanicHookInfo<'_>, place: &str, times: Option<u64>) {
     let thread = thread::current();
     let thread = thread.name().unwrap_or("unnamed");

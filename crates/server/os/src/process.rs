@@ -96,7 +96,8 @@ fn thread_usage() -> libc::rusage {
 }
 
 /// Returns the number of blocks that this thread has read from storage devices. Major page faults
-/// cannot be used instead, because every new page of the log counts as one.
+/// cannot be used instead, because the first access to each new log page also counts as a major
+/// fault.
 #[cfg(target_os = "linux")]
 pub fn thread_blocks_read() -> Option<u64> {
     thread_usage().ru_inblock.try_into().ok()
@@ -145,7 +146,8 @@ pub fn thread_user_time() -> Duration {
     Duration::new(usage.ru_utime.tv_sec as u64, usage.ru_utime.tv_usec as u32 * 1000)
 }
 
-/// Returns this thread's total CPU time, because only Linux reports its user time separately.
+/// Returns this thread's total CPU time as an approximation of its user-mode time, which only Linux
+/// reports separately.
 #[cfg(not(target_os = "linux"))]
 pub fn thread_user_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);

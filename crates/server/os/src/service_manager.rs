@@ -23,7 +23,7 @@ struct Notification {
     _sent: Sender<()>,
 }
 
-/// The queue of the sending thread, or `None` without a service manager.
+/// The queue of the thread that sends notifications, or `None` if there is no service manager.
 static QUEUE: LazyLock<Option<SyncSender<Notification>>> = LazyLock::new(|| {
     std::env::var_os("NOTIFY_SOCKET")?;
     let (sender, receiver) = mpsc::sync_channel(QUEUE_LENGTH);

@@ -8,8 +8,8 @@ pub fn total_memory() -> u64 {
     read_memory_field("/proc/meminfo", "MemTotal:")
 }
 
-/// Returns the bytes that programs can allocate without swapping, which includes most of the page
-/// cache.
+/// Returns the number of bytes that programs can allocate without swapping. Most of the page cache
+/// counts as available.
 pub fn available_memory() -> Option<u64> {
     Some(read_memory_field("/proc/meminfo", "MemAvailable:")).filter(|bytes| *bytes > 0)
 }

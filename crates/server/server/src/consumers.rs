@@ -28,8 +28,8 @@ use crate::server::Server;
 
 /// Interval at which the thread checks for disconnected consumers and lost leaderships.
 const TICK: Duration = Duration::from_millis(100);
-/// Delay after a round in which a consumer found no changes, which keeps every commit from waking
-/// the thread.
+/// How long the thread pauses after a round in which a consumer found no changes. Without this
+/// pause, every commit would wake the thread.
 const PAUSE: Duration = Duration::from_millis(1);
 
 const NOT_LED: CommandError =
@@ -161,8 +161,9 @@ fn read(
     };
     let before = term(query.shard)?;
     let page = stream.read(query);
-    // Discard the result if leadership changed during the read, because a follower may be missing
-    // changes or may replace them with a snapshot.
+    // Discard the result if leadership changed during the read. This node may have been a follower
+    // in the meantime, and a follower's change stream can be incomplete or be replaced by a
+    // snapshot.
     if term(query.shard)? != before {
         return Err(NOT_LED);
     }

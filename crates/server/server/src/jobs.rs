@@ -46,8 +46,9 @@ const SCRIPTS: PoolConfig = kind("aryavarth-lua", 4, 8);
 /// The pool for searches, which may spend time waiting for an index or for other nodes.
 const SEARCHES: PoolConfig = kind("aryavarth-search", 16, 32);
 const BACKGROUND: PoolConfig = kind("aryavarth-alone", 1, 1);
-/// The pool that reads records from disk for commands that then run on their worker. A cloud volume
-/// needs this many concurrent reads to reach full throughput.
+/// The pool that fetches records from disk, so that commands can then run on their worker without
+/// waiting for the disk. It has many threads because a cloud volume needs that many concurrent
+/// reads to reach full throughput.
 const FETCHING: PoolConfig = PoolConfig { stack_size: 512 << 10, ..kind("aryavarth-get", 32, 32) };
 
 const STOPPING: CommandError =
@@ -82,7 +83,8 @@ struct ClientJob {
 }
 
 impl ClientJob {
-    /// Runs the job if it is `admitted`, and sends the client its reply or the error.
+    /// Runs the job and sends its reply to the client. If `admitted` is an error, sends that error
+    /// instead of running the job.
     fn finish(self, server: &Arc<Server>, admitted: CommandResult) {
         let ClientJob { recipient, job, unfinished, entry, request, .. } = self;
         let request = request.map(QueuedRequest::start);
@@ -188,8 +190,9 @@ impl JobScheduler {
         }
     }
 
-    /// Sends a task to `pool`, or to the pool for long-running work if `pool` has no thread. That
-    /// happens when spawning fails, and when workers serve clients before [`start`](JobScheduler::start).
+    /// Sends a task to `pool`, or to the pool for long-running work if `pool` has no thread. A pool
+    /// has no thread if spawning one has failed, or if workers are serving clients before
+    /// [`start`](JobScheduler::start) has been called.
     fn send(&self, pool: &Pool<Task>, owner: TaskOwner, task: Task) {
         let pool = if pool.ensure_thread(|| self.runner()) { pool } else { &self.long };
         pool.submit(owner, task, || self.runner());
@@ -279,7 +282,8 @@ impl JobScheduler {
     }
 
     fn refuse(&self, job: Box<ClientJob>, error: CommandError) {
-        // Reject the job on the background thread, because it may have a lot of memory to free.
+        // Reject the job on the background thread, because dropping the job may free a lot of
+        // memory.
         self.run_in_background(Box::new(move |server| job.finish(server, Err(error))));
     }
 
@@ -373,8 +377,8 @@ impl ReplyRecipient {
         if is_cut {
             outcome = Err(REPLY_TOO_LONG);
             if self.sender == RequestOrigin::Client && self.is_awaited {
-                // Disconnect the client for exceeding its output limit, as Redis does. A command
-                // that wrote has been rolled back instead.
+                // Disconnect the client for exceeding its output limit, as Redis does. This does
+                // not apply to a command that made writes, which has been rolled back instead.
                 tracing::warn!(
                     client = self.client.0,
                     "connection closed: output buffer limit exceeded (long reply)"

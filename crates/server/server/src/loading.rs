@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 
 use self::key_views::KeyViews;
 
-/// The serialized marker of a dataset replacement, as its header and its catalog.
+/// The serialized form of the marker that tracks a dataset replacement, as a pair of header and
+/// catalog.
 pub(crate) type EncodedReplacementMarker = (String, Arc<String>);
 
 /// What clients may do with the data during a replacement.
@@ -29,7 +30,8 @@ pub enum ClientAccess {
 }
 
 impl ClientAccess {
-    /// Returns whether the databases hold neither all old data nor all new data.
+    /// Returns whether the databases are in an intermediate state, holding neither the complete old
+    /// dataset nor the complete new one.
     fn is_incomplete(self) -> bool {
         matches!(self, ClientAccess::ReadNew(_) | ClientAccess::None)
     }
@@ -51,7 +53,8 @@ pub struct LoadingState {
     access: Mutex<ClientAccess>,
     /// Whether `access` is restricted. Workers read this flag to avoid taking the lock.
     is_replacing: AtomicBool,
-    /// Whether the old data was removed to make room for a snapshot that has not replaced it yet.
+    /// Whether the old data has been removed to make room for a snapshot, and that snapshot is not
+    /// in place yet.
     is_withheld: AtomicBool,
     /// The dataset replacement that this server is currently loading data for.
     claimed: Mutex<Weak<StagedDataset>>,
@@ -66,7 +69,8 @@ impl LoadingState {
         self.refuses_clients.load(Ordering::Relaxed)
     }
 
-    /// Returns the flag behind [`is_rejecting_clients`](LoadingState::is_rejecting_clients).
+    /// Returns the shared flag that [`is_rejecting_clients`](LoadingState::is_rejecting_clients)
+    /// reads.
     pub fn reject_clients_flag(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.refuses_clients)
     }
@@ -77,19 +81,19 @@ impl LoadingState {
         self.is_active.load(Ordering::Relaxed)
     }
 
-    /// Returns whether a dataset replacement is in progress, which would overwrite any client
-    /// writes.
+    /// Returns whether a dataset replacement is in progress. Any client write made during a
+    /// replacement would be overwritten.
     #[inline]
     pub fn is_replacing(&self) -> bool {
         self.is_replacing.load(Ordering::Relaxed)
     }
 
-    /// Sets the clients' access level to the result of `current`. Returns `true` if the databases
-    /// have just become incomplete.
-    pub fn update_client_access(&self, current: impl FnOnce() -> ClientAccess) -> bool {
+    /// Sets the clients' access level to the result of `compute_access`. Returns `true` if the new
+    /// level indicates that the databases are incomplete and the previous level did not.
+    pub fn update_client_access(&self, compute_access: impl FnOnce() -> ClientAccess) -> bool {
         let mut access = self.access.lock();
         let old = *access;
-        let new = current();
+        let new = compute_access();
         let new = if self.is_serving_suspended() { ClientAccess::None } else { new };
         *access = new;
         if old == new {
@@ -119,9 +123,9 @@ impl LoadingState {
         begins
     }
 
-    /// Makes clients get `-LOADING` after the next call to
-    /// [`update_client_access`](LoadingState::update_client_access), regardless of the access level
-    /// that it requests.
+    /// Suspends access to the dataset. From the next call to
+    /// [`update_client_access`](LoadingState::update_client_access) onwards, clients receive
+    /// `-LOADING`, regardless of the access level passed to that call.
     pub fn suspend_serving_dataset(&self) {
         self.is_withheld.store(true, Ordering::Relaxed);
     }
@@ -192,13 +196,13 @@ impl LoadingState {
         }
     }
 
-    /// Runs `call` when the current load finishes, or immediately if no load is in progress.
-    pub fn on_finished(&self, call: fn()) {
+    /// Runs `callback` when the current load finishes, or immediately if no load is in progress.
+    pub fn on_finished(&self, callback: fn()) {
         let mut at_end = self.at_end.lock();
         if self.is_active() {
-            *at_end = Some(call);
+            *at_end = Some(callback);
         } else {
-            call();
+            callback();
         }
     }
 

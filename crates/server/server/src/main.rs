@@ -86,8 +86,8 @@ fn main() -> ExitCode {
     finish(run(arguments), style)
 }
 
-/// Flushes the log, reports any failure after it, and returns the exit code. If log output is
-/// blocked, the exit is only delayed briefly.
+/// Flushes pending log messages, prints the error if there is one, and returns the exit code. If
+/// the log output is blocked, this waits only briefly.
 fn finish(outcome: Result<()>, style: OutputStyle) -> ExitCode {
     let code = outcome.as_ref().map_or_else(Failure::exit_code, |()| ExitCode::SUCCESS);
     if let Err(failure) = outcome {
@@ -269,7 +269,8 @@ impl Started {
 
     fn reload_later(&self) {
         self.reload.store(true, Ordering::SeqCst);
-        // The server may have finished starting concurrently, before it could see the flag.
+        // Check the flag here as well, because the server may have just finished starting and
+        // checked the flag before it was set.
         self.reload_if_asked();
     }
 
@@ -282,10 +283,12 @@ impl Started {
     }
 }
 
-/// Installs the signal handler. SIGINT and SIGTERM trigger a graceful shutdown, or an immediate
-/// exit if the server is still starting or the signal is repeated. Exiting immediately is safe
-/// because acknowledged writes are already in the log. Once a standalone server serves clients, a
-/// signal waits for startup to finish, so that the final save and backup are not skipped.
+/// Installs the signal handler. SIGINT and SIGTERM normally trigger a graceful shutdown.
+///
+/// If the server is still starting, or if the signal is repeated, the process exits immediately.
+/// This is safe because acknowledged writes are already in the log. However, if a standalone server
+/// is already serving clients, the handler first waits for startup to finish, so that the final
+/// save and backup are not skipped.
 #[expect(clippy::disallowed_methods, reason = "the time between signals is no part of the store")]
 fn watch_signals() -> io::Result<Arc<Started>> {
     let started = Arc::<Started>::default();

@@ -1,8 +1,9 @@
-//! The one budget that divides the memory and the volume among the parts of the server.
+//! The central budget that divides memory and storage space among the components of the server.
 //!
-//! The kernel kills a process whose container is full, unless it can reclaim page cache. The heap
-//! cannot be reclaimed, and neither can [files in memory](crate::memory_files). So each limit on
-//! them is derived here, from one [`MemoryMeasurement`]:
+//! The kernel kills a process whose container has reached its memory limit, unless it can reclaim
+//! page cache. The heap cannot be reclaimed, and neither can [files in
+//! memory](crate::memory_files). All limits on the heap and on those files are therefore derived
+//! here, from a single [`MemoryMeasurement`]:
 //!
 //! ```text
 //!  memory  │ margin │ process, clients │ index │ files in memory │ record cache, page cache │
@@ -10,10 +11,10 @@
 //!  files   │ live records │ garbage │ reserve │ checkpoint │ ◀── also limited by the volume
 //! ```
 //!
-//! Each part may use what the parts to its left leave. For example, if clients take 10 MB more, the
-//! caches shrink by 10 MB. If there are no caches because the files are in memory, then the files
-//! shrink instead: compaction removes garbage, and the limit of the live records falls, so that a
-//! cache evicts keys.
+//! Each component may use the space left over by the components to its left. For example, if
+//! clients take 10 MB more, the caches shrink by 10 MB. If there are no caches because the files
+//! are in memory, then the files shrink instead: compaction removes garbage, and the limit of the
+//! live records falls, so that a cache evicts keys.
 //!
 //! # Invariants
 //! - The index and the files may each use a sixteenth of the memory, whatever else is using it, so
@@ -36,11 +37,11 @@ const MARGIN: u64 = 12 << 20;
 const CACHE_MARGIN: u64 = 16 << 20;
 /// Bytes that the process needs in addition to the index while it opens the store.
 const PROCESS: u64 = 24 << 20;
-/// Divisor for the guaranteed share of memory. The index, the in-memory files and the clients may
-/// each always use the total memory divided by this number.
+/// The index, the in-memory files and the clients are each guaranteed a minimum share of memory.
+/// That share is the total memory divided by this number.
 const LEAST_PART: u64 = 16;
-/// Clients may use at most the total memory divided by this number. The same limit applies to the
-/// old record versions that a snapshot retains.
+/// The memory used by clients is limited to `1 / CLIENTS_PART` of the total memory. The same limit
+/// applies to the old record versions that a snapshot retains.
 const CLIENTS_PART: u64 = 4;
 /// Each buffer for the store's background work is limited to the total memory divided by this
 /// number.
@@ -50,8 +51,8 @@ const BUFFER_PART: u64 = 32;
 const REPLAY_PART: u64 = 2;
 /// Bytes of disk space per checkpoint entry, including the margin that compaction reserves for it.
 const CHECKPOINT_ENTRY: u64 = 12;
-/// No limit is placed on live records while the free space exceeds the size of the log by at least
-/// this many bytes.
+/// The total size of live records is not limited as long as the free space exceeds the size of the
+/// log by at least this many bytes.
 const FAR: u64 = 1 << 30;
 /// One fifth of a volume is set aside for garbage and reserved space. With less, compaction would
 /// spend most of its time copying live records.
@@ -89,8 +90,8 @@ pub(crate) struct FileUsage {
     /// Total size of all files on the store's tmpfs, including those of other programs, or `None`
     /// if the store is not on a tmpfs.
     pub on_tmpfs: Option<u64>,
-    /// Number of bytes by which the in-memory files, plus the space still available to them, exceed
-    /// the previous [`MemoryBudget::files`] limit.
+    /// Number of bytes by which the in-memory files could exceed the previous
+    /// [`MemoryBudget::files`] limit if they used all the space still available to them.
     pub excess: u64,
 }
 
@@ -103,11 +104,11 @@ impl FileUsage {
 /// The memory limits derived from a measurement, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MemoryBudget {
-    /// The limit for all clients, unless `maxmemory-clients` is set.
+    /// The memory limit for all clients combined. It applies unless `maxmemory-clients` is set.
     pub clients: u64,
     /// Maximum total size of the in-memory files, as measured by [`FileUsage::total`].
     pub files: u64,
-    /// The memory for the record cache and the page cache together.
+    /// The combined memory budget of the record cache and the page cache.
     pub caches: u64,
     /// The size limits for the index and for live records.
     pub room: MachineLimits,
@@ -124,8 +125,9 @@ impl BudgetPlanner {
     /// Computes the budget from a measurement. The `memory-budget` and `index-memory` settings
     /// override the corresponding limits.
     pub fn plan(&mut self, measured: &MemoryMeasurement, config: &Config) -> MemoryBudget {
-        // A server that cannot evict makes room for large commands only by reclaiming garbage.
-        // Reserving more would force it to reject small writes too.
+        // A server that cannot evict keys can free memory for large commands only by reclaiming
+        // garbage. If it reserved more memory for them than it can free, it would have to reject
+        // small writes too.
         let can_make_room = config.is_cache() || measured.live_records_fit_easily();
         let demand = if can_make_room { measured.demand } else { 0 };
         let measured = &MemoryMeasurement { demand, ..*measured };
@@ -146,12 +148,12 @@ impl BudgetPlanner {
         }
     }
 
-    /// Returns the maximum number of entries in the index. It gets at most 70 % of the memory,
-    /// because recovery and `FLUSHALL` need the rest.
+    /// Returns the maximum number of entries in the index. The index may use at most 70 % of the
+    /// memory, because recovery and `FLUSHALL` need the rest.
     fn index_entry_limit(&mut self, measured: &MemoryMeasurement) -> u64 {
         let MemoryMeasurement { usable, stats, .. } = *measured;
-        // The index has priority over in-memory files, so the limit on live records falls as the
-        // index grows.
+        // Count the memory of the cache and the in-memory log as available, because the index has
+        // priority over them. The limit on live records therefore falls as the index grows.
         let yielding = stats.cache_bytes + measured.log_in_memory();
         let spare = measured.free().saturating_add(yielding).saturating_sub(margin(usable));
         self.index_frozen_at = (spare == 0).then(|| self.index_frozen_at.unwrap_or(stats.keys));
@@ -184,8 +186,9 @@ impl MemoryMeasurement {
         fitting.max(of_others + self.usable / LEAST_PART)
     }
 
-    /// Returns the extra bytes to withhold from in-memory files, so that
-    /// [`client_limit`](Self::client_limit) is high enough for the large commands seen recently.
+    /// Returns the number of bytes to set aside for large commands instead of using them for
+    /// in-memory files. This keeps [`client_limit`](Self::client_limit) high enough for the large
+    /// commands seen recently.
     fn for_large_commands(&self) -> u64 {
         let fits_into_margin = self.demand <= self.usable / LEAST_PART;
         if fits_into_margin { 0 } else { (self.demand / 2 * 3).saturating_sub(self.clients) }
@@ -199,7 +202,7 @@ impl MemoryMeasurement {
         of_others + needed + self.demand / 3 <= self.total_file_size_limit()
     }
 
-    /// Returns the bytes of the log that are in files in memory.
+    /// Returns how many bytes of the log are stored in memory-backed files.
     fn log_in_memory(&self) -> u64 {
         self.files.map_or(0, |files| files.total().min(self.stats.log_bytes))
     }
@@ -229,11 +232,12 @@ impl MemoryMeasurement {
     fn cache_limit(&self) -> u64 {
         let Some(left) = self.left else { return u64::MAX };
         if self.log_in_memory() > 0 && self.log_in_memory() == self.stats.log_bytes {
-            // Return a cache budget that the whole log fits into, so that records which are already
-            // in memory are not duplicated in the record cache.
+            // The whole log is already in memory. Return a budget that is large enough for all of
+            // it, so that its records are not duplicated in the record cache.
             return self.usable;
         }
-        // The record cache must shrink before the in-memory files reach their own margin.
+        // If part of the log is in memory, leave an extra margin. The record cache then shrinks
+        // before the in-memory files reach their limit.
         let for_files = if self.log_in_memory() > 0 { margin(self.usable) } else { 0 };
         (left + self.stats.cache_bytes).saturating_sub(CACHE_MARGIN + for_files)
     }
@@ -248,8 +252,8 @@ impl MemoryMeasurement {
         };
         let memory_free = self.total_file_size_limit().saturating_sub(files.total());
         if files.on_tmpfs.is_some() && memory_free > space.free + FAR.min(self.usable / 2) {
-            // The tmpfs is much smaller than the available memory, so limit the log by its
-            // capacity, as on a disk.
+            // The tmpfs is much smaller than the available memory, so treat it like a disk and
+            // limit the log to what the tmpfs can hold.
             return Some(LogSizeLimit::Volume(capacity - capacity / GARBAGE_PART_OF_VOLUME));
         }
         // Leave room for compaction to copy a large value. The value's size is estimated as a third
@@ -266,12 +270,12 @@ fn margin(usable: u64) -> u64 {
     MARGIN.max(usable / LEAST_PART)
 }
 
-/// Returns the bytes that a file outside of the store, such as an RDB file, may still take on a
-/// tmpfs.
+/// Returns how many bytes of tmpfs space are still available for a file outside the store, such as
+/// an RDB file.
 pub(crate) fn available_tmpfs_bytes() -> u64 {
     let left = process::remaining_memory().unwrap_or(u64::MAX);
-    // Reduce the margin when memory is low, so that a small store can still be saved after other
-    // programs have eaten into it.
+    // Reduce the safety margin when memory is low, so that a small store can still be saved after
+    // other programs have used up part of that margin.
     left.saturating_sub(margin(process::usable_memory()).min(MARGIN.max(left / 2)))
 }
 
@@ -291,7 +295,8 @@ pub(crate) fn fit_options_to_memory(options: Options, config: &Config) -> Option
         .checkpoint_interval(config.checkpoint_interval.0.min(measured.usable / REPLAY_PART))
 }
 
-/// Returns [`MemoryBudget::caches`] for monitoring: 0 if there is no limit, as for `maxmemory`.
+/// Returns [`MemoryBudget::caches`] as it is reported to monitoring tools. As with `maxmemory`, 0
+/// means that there is no limit.
 pub(crate) fn reported_cache_budget(stats: &Stats) -> u64 {
     if stats.memory_budget == u64::MAX { 0 } else { stats.memory_budget }
 }

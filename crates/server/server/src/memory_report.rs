@@ -1,7 +1,8 @@
 //! The memory figures that `INFO memory`, `MEMORY STATS` and the metrics share.
 //!
-//! Monitoring compares `used_memory` with `maxmemory`, or else with the memory of the machine.
-//! Here, `maxmemory` limits data that is on disk, so `used_memory` is one of two quantities:
+//! Monitoring tools compare `used_memory` with `maxmemory` or, if that is not set, with the
+//! machine's memory. In Aryavarth, `maxmemory` limits the data on disk, so the meaning of
+//! `used_memory` depends on whether it is set:
 //!
 //! | | `used_memory` | the dataset in it | its peak |
 //! |---|---|---|---|
@@ -19,8 +20,8 @@ use aryavarth_os::process;
 use crate::scripting::interpreter_memory;
 use crate::server::Server;
 
-/// The peak memory usage sampled so far, in bytes, measured as `used_memory` is when `maxmemory` is
-/// not set.
+/// The highest memory usage sampled so far, in bytes. It is measured in the same way as
+/// `used_memory` on a server without `maxmemory`.
 #[derive(Debug, Default)]
 pub(crate) struct PeakMemory(AtomicU64);
 
@@ -113,10 +114,13 @@ pub(crate) struct MemoryReport {
 }
 
 impl MemoryReport {
-    pub fn measure(server: &Server, store: &Stats) -> MemoryReport {
-        sample_with(server, store);
-        let parts =
-            MemoryBreakdown::measure(server, store, server.data.client_memory().total_bytes());
+    pub fn measure(server: &Server, store_stats: &Stats) -> MemoryReport {
+        sample_with(server, store_stats);
+        let parts = MemoryBreakdown::measure(
+            server,
+            store_stats,
+            server.data.client_memory().total_bytes(),
+        );
         let total = parts.total();
         let (used, peak, dataset) = match server.data.dataset_bytes() {
             Some(counted) => (counted, server.data.peak_dataset_bytes(), counted),
@@ -134,7 +138,7 @@ impl MemoryReport {
             interpreters,
             allocated: total
                 + interpreters
-                + store.cache_bytes
+                + store_stats.cache_bytes
                 + server.search.memory_usage() as u64,
             resident: process::resident_memory(),
             mapped: process::mapped_file_bytes(),

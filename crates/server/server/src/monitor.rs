@@ -1,7 +1,7 @@
-//! Connects the threads and the disk of a server to its [`Watchdog`], and the watchdog to systemd.
+//! Monitors a server's threads and disk with its [`Watchdog`], and reports the result to systemd.
 //!
-//! Workers and the threads of Raft register their own counters. This module adds the counters that
-//! need to be sampled from outside, and runs two threads:
+//! Workers and Raft threads register their own progress counters. This module adds the counters
+//! that need to be sampled from outside, and runs two threads:
 //!
 //! - `aryavarth-watch` checks the watchdog, and sends systemd a keep-alive unless the server is
 //!   stalled. It takes no lock of the server and never touches the disk, so it keeps running during
@@ -39,8 +39,8 @@ pub(crate) struct PeriodicThread {
 }
 
 impl PeriodicThread {
-    /// Starts a thread. `run` gets a function that sleeps for `interval`, and returns whether to
-    /// continue.
+    /// Starts a thread that calls `run` with a sleep function. That function sleeps for `interval`
+    /// and then returns whether the thread should continue.
     fn start(
         name: &str,
         interval: Duration,
@@ -99,8 +99,9 @@ fn watch_runtime(watchdog: &Watchdog, runtime: &tokio::runtime::Handle) {
     for thread in 0..runtime.metrics().num_workers() {
         let metrics = runtime.metrics();
         watchdog.watch(Activity::Replication, move || {
-            // The count is odd while the thread sleeps. A thread that never gets to sleep still
-            // publishes its busy time after every few dozen tasks.
+            // The park count is odd while the thread is parked. A thread that is too busy to park
+            // leaves the count unchanged, so its busy time counts as progress too. Tokio updates
+            // that time every few dozen tasks.
             let count = metrics.worker_park_unpark_count(thread);
             let busy = metrics.worker_total_busy_duration(thread).as_nanos() as u64;
             count.is_multiple_of(2).then_some(count.wrapping_add(busy))
@@ -135,8 +136,8 @@ pub(crate) fn start_disk_probe(server: &Arc<Server>) -> io::Result<PeriodicThrea
     })
 }
 
-/// Returns whether the disk should be probed, which is the case if writes wait for syncs and no
-/// disk failure has been detected yet. A known failure is reported separately, while the server
+/// Returns whether the disk should be probed. It should if writes wait for syncs and no disk
+/// failure has been detected yet. A known failure is reported separately, while the server
 /// continues to serve reads.
 fn needs_probe(server: &Server) -> bool {
     // A cluster node always syncs, regardless of its durability setting.
@@ -159,7 +160,8 @@ fn probe(file: &mut Option<File>, directory: &Path) -> io::Result<()> {
             Err(_) => return Ok(()),
         },
     };
-    // Some file systems skip the write of a block whose content is unchanged.
+    // Fill the block with a random byte, because some file systems skip a write that does not
+    // change the block's content.
     let block = [fastrand::u8(1..); PROBE_BYTES];
     match file.write_all_at(&block, 0).and_then(|()| file.sync_data()) {
         Err(error) if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {

@@ -13,21 +13,23 @@ use aryavarth_keyspace::eviction::machine_limits::MachineLimits;
 use crate::memory_budget::{BudgetPlanner, MemoryMeasurement};
 use crate::memory_files::MemoryFiles;
 
-/// Interval between measurements. The page cache absorbs any growth in between.
+/// Interval between memory measurements. If memory usage grows between two measurements, the page
+/// cache shrinks to make room.
 const INTERVAL: Duration = Duration::from_millis(250);
 /// The shorter interval at which limits are checked when writers could exhaust the remaining memory
 /// within [`INTERVAL`].
 const SHORT_INTERVAL: Duration = Duration::from_millis(25);
 /// The number of entries that writers can add to the index within [`INTERVAL`].
 const NEAR: u64 = 1 << 20;
-/// How long the budget reserves memory after a large command, in case similar ones follow.
+/// How long the memory that a large command needed stays reserved in the budget, in case similar
+/// commands follow.
 const DEMAND_PERIOD: Duration = Duration::from_secs(60);
 /// Minimum time between two warnings.
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 
-/// Takes a first measurement and starts the monitoring thread, which also calls `sample` each time
-/// and runs until shutdown. This work is kept off the workers because shrinking the cache may evict
-/// many records.
+/// Measures resource usage once, and then starts a thread that repeats the measurement until
+/// shutdown. The thread also calls `sample` before each measurement. A separate thread is used
+/// instead of a worker because a measurement can shrink the cache, which may evict many records.
 pub(crate) fn start_resource_monitor(
     data: Arc<Data>,
     files: Arc<MemoryFiles>,
@@ -69,8 +71,9 @@ impl Watch {
         if is_near || self.room.is_in_memory() { SHORT_INTERVAL } else { INTERVAL }
     }
 
-    /// Returns whether a new measurement is due. In-memory files compete with clients and the
-    /// index, so they are measured more often while they are being written.
+    /// Returns whether a new measurement is due. If the store's files are kept in memory, they
+    /// compete for it with clients and the index, so measurements are more frequent while the store
+    /// is being written to.
     fn is_due(&self, data: &Data) -> bool {
         clock::monotonic_now() >= self.measured_at + INTERVAL
             || self.room.is_in_memory() && self.measured_version != Some(data.last_sequence())

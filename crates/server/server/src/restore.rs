@@ -44,8 +44,8 @@ pub fn restore(
     let settings = plan.read_saved_settings(archive)?;
     let settings = settings.lines().filter_map(|line| line.split_once(' '));
     let settings = settings.filter(|(name, _)| RESTORE_SETTINGS.contains(name));
-    // Lift the argument limit, because the backed-up server may have accepted more arguments than
-    // the default.
+    // Raise `max-arguments`, because the server that was backed up may have used a higher limit
+    // than the default.
     let own = [("durability", "os"), ("max-arguments", "2147483647")];
     let flags = settings.chain(own).map(|(name, value)| (name.into(), value.into()));
     let sources = ConfigSources { flags: flags.collect(), ..ConfigSources::default() };

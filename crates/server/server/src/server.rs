@@ -184,7 +184,7 @@ impl Server {
         }
     }
 
-    /// Lets `CONFIG SET log-level` change the level of this log.
+    /// Registers the handle through which `CONFIG SET log-level` changes the log level.
     pub fn set_log_level_handle(&self, logging: LogLevelHandle) {
         logging.set_level(self.config.snapshot().log_level);
         // If a logger is already registered, it is kept.

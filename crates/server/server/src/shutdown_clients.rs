@@ -19,8 +19,8 @@ pub(crate) struct ShutdownWaiters(Mutex<State>);
 struct State {
     /// The connected clients that have sent `SHUTDOWN`.
     requested: HashSet<ClientId>,
-    /// The sockets kept open until shutdown completes. This is `None` unless a [`HeldSocketsGuard`]
-    /// exists to close them.
+    /// The sockets kept open until shutdown completes. Sockets are only kept while there is a
+    /// [`HeldSocketsGuard`] that will close them. Otherwise, this is `None`.
     held: Option<Vec<Socket>>,
 }
 
@@ -28,7 +28,8 @@ struct State {
 pub(crate) struct HeldSocketsGuard<'c>(&'c ShutdownWaiters);
 
 impl ShutdownWaiters {
-    /// Allows sockets to be held until the returned guard is dropped.
+    /// Keeps the sockets of clients that are waiting for the shutdown open until the returned guard
+    /// is dropped.
     pub fn keep_sockets_open(&self) -> HeldSocketsGuard<'_> {
         self.0.lock().held = Some(Vec::new());
         HeldSocketsGuard(self)

@@ -51,8 +51,8 @@ use crate::transient::TransientDisk;
 use crate::worker::{self, Worker, prepare_workers};
 use crate::{backup, consumers, memory_budget, memory_report, replacement, resources};
 
-/// The outcome of loading Redis data. An error includes the files for which an incomplete store was
-/// created, if any.
+/// The outcome of loading Redis data files. If a failed load left an incomplete store behind, the
+/// error also lists the files that were being loaded.
 type Loaded = std::result::Result<(), (LoadError, Option<RedisFilesToLoad>)>;
 
 pub struct RunningServer {
@@ -143,8 +143,8 @@ impl RunningServer {
         {
             tracing::warn!(%error, "checkpoint failed: the next startup will take longer");
         }
-        // Save only after the checkpoint, because a service manager might not wait for a long save
-        // to finish.
+        // Write the checkpoint before saving the RDB file, because a service manager might kill the
+        // process before a long save finishes.
         let saved = match self.server.shutdown_reason() {
             None => schedule::save_at_shutdown(&self.server),
             Some(_) => Ok(()),
@@ -197,9 +197,9 @@ pub fn start_node(
     start_node_with_hook(config, sources, start, &|| ())
 }
 
-/// Like [`start_node`], but calls `before_serving` just before a standalone server accepts its first
-/// client. From then on, only a graceful shutdown saves and backs up the writes, even though this
-/// function has not returned yet.
+/// Like [`start_node`], but calls `before_serving` just before a standalone server accepts its
+/// first client. From then on, only a graceful shutdown saves and backs up the writes, even though
+/// this function has not returned yet.
 pub fn start_node_with_hook(
     config: Config,
     sources: &ConfigSources,
@@ -314,8 +314,8 @@ fn start_transient(
     Ok(running)
 }
 
-/// Starts the threads specific to a standalone server. The server shuts down if `load` fails, and a
-/// replica connects to its primary only after loading.
+/// Starts the threads specific to a standalone server. If `load` fails, the server shuts down. If
+/// the server is a replica, it connects to its primary only after `load` has finished.
 fn start_single(
     running: &mut RunningServer,
     load: Option<impl FnOnce(&Arc<Server>) -> Loaded + Send + 'static>,
@@ -365,8 +365,9 @@ fn refuse_old_data(config: &Config, sources: &ConfigSources, directory: &Path) -
     )))
 }
 
-/// Returns the real disk, without memory mapping if the address space is limited. Mapped files
-/// would eventually exhaust it, and the next allocation would abort the process.
+/// Returns the operating system's disk. Memory mapping is disabled if the address space is limited,
+/// because mapped files would eventually exhaust the address space, and the next allocation would
+/// abort the process.
 fn os_disk() -> OsDisk {
     let Some(bytes) = process::address_space_limit() else { return OsDisk::new() };
     tracing::warn!(
@@ -380,7 +381,7 @@ fn old_data(error: LoadError) -> Error {
     Error::OldData(error.to_string())
 }
 
-/// Starts a server on `disk`, for tests with a simulated one.
+/// Starts a server on the given `disk`. Tests use this to run a server on a simulated disk.
 pub fn start_with_disk(
     disk: Arc<dyn Disk>,
     config: Config,
@@ -427,8 +428,8 @@ fn launch(
         Error::OldData(format!("cannot complete the replacement of the data: {error}"))
     })?;
     prepare(&server);
-    // A transient store does not lock the directory, so a leftover store copy may belong to another
-    // server.
+    // Remove a leftover copy of the store, unless this server's store is transient. A transient
+    // store does not lock the directory, so the copy could belong to another server.
     if !server.transience.is_transient() {
         rdb_files::remove_store_copy(server.data.directory());
     }
@@ -491,8 +492,8 @@ fn launch(
     })
 }
 
-/// Starts a standalone server that has no listeners and serves only its own connections. Keys never
-/// expire on it.
+/// Starts a standalone server that has no listeners and serves only internal connections. Keys
+/// never expire on this server.
 pub(crate) fn start_without_listeners(
     config: Config,
     sources: &ConfigSources,
@@ -529,7 +530,8 @@ fn start_indexing(server: &Arc<Server>) -> std::io::Result<[JoinHandle<()>; 2]> 
     };
     let indexing = start("aryavarth-index", |server| {
         aryavarth_indexer::run_indexing_loop(&server.data, &server.search, || {
-            // Catalog errors are ignored here because commands report them.
+            // Ignore catalog errors here, because they are reported to clients by the commands that
+            // use the catalog.
             let catalog = server.catalog.current_catalog(&server.data).ok()?;
             Some(catalog.indexes.values().cloned().collect())
         });
@@ -588,7 +590,7 @@ fn log_options(options: &RedisOptions) {
     }
 }
 
-/// Opens the store and creates the server, without threads.
+/// Opens the store and creates the server, but does not start the server's threads.
 pub(crate) fn build_server(
     disk: Arc<dyn Disk>,
     mut config: Config,
@@ -598,7 +600,7 @@ pub(crate) fn build_server(
 ) -> Result<(Arc<Server>, Option<NodeBuilder>)> {
     // Make the directory absolute so that messages show the full path.
     config.dir = disk.absolute(&config.dir).unwrap_or(config.dir);
-    // The committer syncs the log, so the store need not.
+    // The store is configured not to sync the log itself, because the committer thread does that.
     let data_dir = DataDir::on_disk(Arc::clone(&disk), &config.dir);
     let options = config.store_options().durability(Durability::Os).disk(disk);
     let options = memory_budget::fit_options_to_memory(options, &config);
@@ -620,8 +622,9 @@ pub(crate) fn build_server(
             NodeBuilder::new(node, runtime, store.clone(), &log_metrics);
         (store, Some(node_builder), write_queues, Some(cluster))
     } else {
-        // If the store has a replication position, no key may expire until the server knows whether
-        // it is a replica.
+        // Open the store with its expiry clock stopped. If the store contains a replication
+        // position, the server may be a replica, and no key may expire until that has been
+        // determined.
         let store = KvStore::open_with(&config.dir, options.timekeeper(Timekeeper::Cluster))?;
         if !ReplicationPosition::exists_in(&store) {
             store.clock().set(0);

@@ -1,4 +1,5 @@
-//! The steps between a request to stop, by `SHUTDOWN` or a signal, and the graceful shutdown.
+//! The steps that precede a graceful shutdown, once `SHUTDOWN` or a signal has asked the server to
+//! stop.
 //!
 //! ```text
 //!  wait for replicas, unless `now` ─▶ write the RDB file, if `save` ─▶ stop
@@ -20,7 +21,8 @@ pub(crate) fn must_wait_for_replicas(server: &Server, flags: &ShutdownFlags) -> 
     !flags.contains(ShutdownFlag::Now) && shutdown_wait::must_wait_for_replicas(server)
 }
 
-/// Performs all steps that precede a shutdown. Blocks if the server [waits] for replicas or saves.
+/// Performs all steps that precede a shutdown. Blocks if the server has to wait for replicas or
+/// save the RDB file.
 ///
 /// # Errors
 /// Returns the reason if the shutdown was cancelled.
@@ -31,8 +33,8 @@ pub(crate) fn run(server: &Server, flags: &ShutdownFlags) -> CommandResult {
     finish_shutdown(server, flags, paused)
 }
 
-/// Performs the shutdown steps that follow the wait for replicas. Blocks only if there was such a
-/// wait or a save is needed.
+/// Performs the shutdown steps that come after waiting for replicas. This blocks only if the
+/// shutdown did wait for replicas or has to save the dataset.
 ///
 /// # Errors
 /// Returns the reason if the shutdown was cancelled.
@@ -64,8 +66,8 @@ pub(crate) fn spawn_signal_shutdown(server: &Arc<Server>, flags: ShutdownFlags) 
     }
 }
 
-/// Performs any save that `flags` request, and returns whether they require or forbid a final RDB
-/// file.
+/// Saves an RDB file now if the `SHUTDOWN` flags ask for one. Returns whether an RDB file is to be
+/// written when the server stops, or `None` if the flags do not specify this.
 fn final_save(
     server: &Server,
     flags: &ShutdownFlags,
@@ -82,8 +84,8 @@ fn final_save(
     server.checkpoints.begin_blocking();
     match rdb_files::save(server, ShutdownBehavior::Abort) {
         Ok(()) => Ok(Some(SaveOnShutdown::Always)),
-        // With `FORCE`, the save is retried during shutdown so that the exit code reports a
-        // persistent failure.
+        // With `FORCE`, shut down even though the save failed. The save is retried during shutdown,
+        // and if it fails again, the exit code reports that.
         Err(_) if flags.contains(ShutdownFlag::Force) => Ok(Some(SaveOnShutdown::Always)),
         Err(error) => Err(error),
     }

@@ -60,10 +60,10 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// Creates the TLS state. `clients` is `None` if TLS is disabled for client connections.
-    pub fn new(clients: Option<Arc<ServerConfig>>) -> Tls {
-        let clients = clients.map(|config| Arc::new(RwLock::new(config)));
-        Tls { clients, peers: None, expiries: CertificateExpiries::default() }
+    /// Creates the TLS state. `client_tls` is `None` if TLS is disabled for client connections.
+    pub fn new(client_tls: Option<Arc<ServerConfig>>) -> Tls {
+        let client_tls = client_tls.map(|config| Arc::new(RwLock::new(config)));
+        Tls { clients: client_tls, peers: None, expiries: CertificateExpiries::default() }
     }
 
     /// Adds the configuration for connections between nodes.

@@ -302,9 +302,11 @@ impl Worker {
         Commit::Elsewhere
     }
 
-    /// Commits the proposed writes, unless the committer's thread should do it.
+    /// Commits the proposed writes on this thread if possible, and otherwise leaves them to the
+    /// committer thread.
     fn commit(&self) {
-        // No wake-up is needed, because this worker checks the held replies immediately afterwards.
+        // This worker does not need to be woken when the commit completes, because it checks its
+        // held replies immediately afterwards.
         self.connections.handle.cancel_completion_wakeup();
         if !self.server.log.committer.get().is_some_and(|committer| committer.try_commit_inline()) {
             self.server.log.sync_queue.wake();

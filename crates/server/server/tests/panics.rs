@@ -1,6 +1,6 @@
-//! Tests how the server handles panics and crashes. A panic outside contained work must terminate
-//! the process immediately with a dedicated exit code, and a crash must be logged. The test
-//! harnesses must fail any test whose server has panicked.
+//! Tests how the server handles panics and crashes. Unless it occurs in an operation that runs with
+//! panic isolation, a panic must terminate the process immediately with a dedicated exit code, and
+//! a crash must be logged. The test harnesses must fail any test whose server has panicked.
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::disallowed_methods)]
 

@@ -52,7 +52,7 @@ const CLUSTER: &str = "A node of a cluster";
 pub enum ServerTask {
     #[default]
     Serve,
-    /// Report the health of the running server with these settings.
+    /// Report the health of the server that is already running with these settings.
     CheckHealth,
     /// Validate the settings and report any problems.
     CheckConfig,

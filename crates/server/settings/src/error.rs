@@ -94,8 +94,8 @@ pub struct SettingOrigins(BTreeMap<&'static str, SettingOrigin>);
 
 impl SettingOrigins {
     /// Records the origin of a setting, replacing any earlier one.
-    pub fn record(&mut self, name: &'static str, place: SettingOrigin) {
-        self.0.insert(name, place);
+    pub fn record(&mut self, name: &'static str, origin: SettingOrigin) {
+        self.0.insert(name, origin);
     }
 
     pub fn get(&self, name: &str) -> SettingOrigin {

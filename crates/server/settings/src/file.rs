@@ -102,9 +102,9 @@ impl ConfigFileText {
         }
     }
 
-    /// Returns the file's TOML syntax errors, and a copy of its text in which the invalid lines are
-    /// replaced by spaces, so that all other offsets are unchanged. The parser stops at some
-    /// errors, so it is rerun until it finds no more.
+    /// Returns a cleaned copy of the file's text and the file's TOML syntax errors. In the copy,
+    /// invalid lines are replaced by spaces, so that the offsets of the other lines are unchanged.
+    /// The parser stops at some errors, so it is rerun until it finds no more.
     fn syntax(&self) -> (String, Vec<ConfigProblem>) {
         // Bound the number of rounds, because each one parses the whole file.
         const ROUNDS: usize = 64;

@@ -1,8 +1,8 @@
 //! The server's settings.
 //!
 //! A setting can come from the configuration file, an environment variable, a command-line flag or
-//! `CONFIG SET`. To keep these consistent, each setting is declared once, in a table from which all
-//! of them and the documentation are derived.
+//! `CONFIG SET`. To keep these sources consistent, each setting is declared only once, in a table.
+//! The handling of all four sources and the documentation are derived from that table.
 //!
 //! ```text
 //!            file ─┐                                       ┌─▶ hot(): atomics, read with every request

@@ -66,10 +66,10 @@ pub struct ConfigChanges {
 }
 
 impl ConfigChanges {
-    /// Returns whether the value that `of` extracts differs between the old and the new
+    /// Returns whether the value that `get_value` extracts differs between the old and the new
     /// configuration.
-    pub fn has_changed<T: PartialEq>(&self, of: impl Fn(&Config) -> T) -> bool {
-        of(&self.before) != of(&self.after)
+    pub fn has_changed<T: PartialEq>(&self, get_value: impl Fn(&Config) -> T) -> bool {
+        get_value(&self.before) != get_value(&self.after)
     }
 }
 
@@ -239,10 +239,10 @@ impl LiveConfig {
         Arc::clone(&self.current.read())
     }
 
-    /// Runs `act` on the current settings while blocking concurrent changes.
-    pub fn with_settings_locked<T>(&self, act: impl FnOnce(&Config) -> T) -> T {
+    /// Runs `action` on the current settings while blocking concurrent changes.
+    pub fn with_settings_locked<T>(&self, action: impl FnOnce(&Config) -> T) -> T {
         let _changed = self.changed.lock();
-        act(&self.snapshot())
+        action(&self.snapshot())
     }
 
     /// Returns the path of the configuration file, if there is one.

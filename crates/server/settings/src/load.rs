@@ -33,9 +33,9 @@ pub const FILE_VARIABLE: &str = "ARYAVARTH_CONFIG";
 const OTHER_VARIABLES: [&str; 4] =
     [FILE_VARIABLE, IMAGE_VARIABLE, "ARYAVARTH_ADDR", "ARYAVARTH_FROM_PASSWORD"];
 
-/// Security settings that must not be empty in an environment variable or command-line option,
-/// where a script could leave them empty by mistake. An empty value in the file is taken to be
-/// intentional.
+/// Security settings for which an empty value is rejected if it comes from an environment variable
+/// or a command-line option, because a script could have left it empty by mistake. An empty value
+/// in the configuration file is taken to be intentional.
 const SECURITY_SETTINGS: [&str; 4] =
     ["requirepass", "aclfile", "cluster-secret-file", "sentinel-password"];
 

@@ -4,7 +4,8 @@
 //!  settings │ aliases │ options of Redis by topic, each with its older name │ names of Valkey
 //! ```
 //!
-//! A Redis option keeps its position when it is implemented and moves into the settings table.
+//! When support for a Redis option is added, the option moves into the settings table but keeps its
+//! position in this order.
 
 use std::sync::LazyLock;
 
@@ -12,8 +13,8 @@ use super::aliases::ALIASES;
 use super::redis::{SYNONYMS, options};
 use super::{Mutability, SETTINGS};
 
-/// Exceptions to the order of `CONFIG GET`. Each entry is an option and the names that are listed
-/// directly before it.
+/// Exceptions to the order in which `CONFIG GET` lists options. Each entry pairs an option with the
+/// names that must be listed immediately before it.
 const LISTED_BEFORE: &[(&str, &str)] = &[
     (
         "aof-disable-auto-gc",

@@ -32,8 +32,8 @@ pub enum SecurityFeature {
     SentinelPassword,
 }
 
-/// The environment variable names that ask for each security feature. They are normalized by
-/// removing the prefix, separators and a trailing `FILE`.
+/// The names of the environment variables that request each security feature. The names are in
+/// normalized form, without the prefix, separators or a trailing `FILE`.
 const NAMES: [(SecurityFeature, &[&str]); 6] = [
     (
         SecurityFeature::Password,
@@ -73,8 +73,8 @@ const NAMES: [(SecurityFeature, &[&str]); 6] = [
     (SecurityFeature::ClusterSecret, &["clustersecret"]),
 ];
 
-/// Command-line options that ask for a security feature when they appear inside an environment
-/// variable's value.
+/// Command-line options that enable a security feature. If one of them appears in the value of an
+/// environment variable, the operator is assumed to want that feature.
 const OPTIONS: [(SecurityFeature, &str); 4] = [
     (SecurityFeature::Password, "--requirepass"),
     (SecurityFeature::AclFile, "--aclfile"),
@@ -160,8 +160,8 @@ pub fn explicit_security_requirements(
     requests
 }
 
-/// Returns a request for TLS if a certificate or key is configured but would go unused. Must be
-/// called after all sources have been applied.
+/// Returns a TLS requirement if a certificate or key is configured that would otherwise go unused.
+/// Must be called after all configuration sources have been applied.
 pub fn implied_tls_requirement(config: &Config) -> Option<SecurityRequirement> {
     let is_for_source = config.setting_origin("tls-port") != SettingOrigin::Default
         || config.tls_replication == Switch::Yes;
@@ -170,8 +170,8 @@ pub fn implied_tls_requirement(config: &Config) -> Option<SecurityRequirement> {
     Some(SecurityRequirement(SecurityFeature::Tls, config.setting_origin(setting)))
 }
 
-/// The variables that hold the command-line client's credentials. An operator who sets them on a
-/// server expects it to require a password.
+/// The environment variables that hold the command-line client's credentials. If an operator sets
+/// them for a server, they are taken as a sign that the server is meant to require a password.
 pub const LOGIN_VARIABLES: [&str; 2] = ["ARYAVARTH_PASSWORD", "ARYAVARTH_USER"];
 
 /// Returns the security features that an environment variable appears to ask for. A variable
@@ -191,8 +191,8 @@ pub fn implied_security_requirements(
     let Some(rest) = after_similar_prefix().or_else(after_prefix) else { return Vec::new() };
     let rest = rest.replace(['_', '-', '.'], "");
     let rest = rest.trim_end_matches("file");
-    // Match short names only exactly, because they resemble unrelated ones, such as `AUTH` and
-    // `AUTO`, or `TLS` and `TTL`.
+    // Require an exact match for short names, because unrelated short names often look alike.
+    // Examples are `AUTH` and `AUTO`, or `TLS` and `TTL`.
     let is_like = |known: &&str| {
         let with_file = format!("{known}file");
         *known == rest

@@ -23,8 +23,8 @@ pub enum InvalidValue {
 }
 
 impl InvalidValue {
-    pub fn other(what: impl Into<Cow<'static, str>>) -> InvalidValue {
-        InvalidValue::Other(what.into())
+    pub fn other(reason: impl Into<Cow<'static, str>>) -> InvalidValue {
+        InvalidValue::Other(reason.into())
     }
 
     /// Returns the reason as Redis 7.2 words it at the end of a `CONFIG SET` error.

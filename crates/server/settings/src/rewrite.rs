@@ -5,7 +5,8 @@
 //! are not written, because the next startup reads them from there again, and secrets from
 //! variables do not belong in a file.
 //!
-//! A file that the server could start with is never replaced by one that it could not.
+//! A rewrite never turns a working configuration file into one that prevents the server from
+//! starting.
 
 use std::collections::BTreeSet;
 use std::fmt;

@@ -141,8 +141,8 @@ impl Setting {
 
     /// Returns the default value as it would be written on the command line.
     fn default_word(&self) -> String {
-        // Prefer the TOML notation for strings, because it is shorter for sizes and durations. It
-        // does not suit lists and booleans.
+        // If the default is a TOML string, use its text, which is shorter for sizes and durations.
+        // Lists and booleans cannot use their TOML notation on the command line.
         match self.default_literal().strip_prefix('"') {
             Some(text) => text.trim_end_matches('"').to_owned(),
             None => (self.show)(&Config::default()),
@@ -177,7 +177,8 @@ impl Setting {
             _ => said,
         };
         let examples = match refusal {
-            // The list of choices or the bounds already serve as examples.
+            // These errors need no examples, because the message already lists the choices or the
+            // bounds.
             InvalidValue::NotOneOf(_)
             | InvalidValue::NotYesOrNo
             | InvalidValue::OutOfBounds { .. } => Vec::new(),

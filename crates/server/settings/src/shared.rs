@@ -8,7 +8,8 @@ use super::setting::Section;
 use super::table::{Config, SETTINGS};
 use super::types::Switch;
 
-/// Live settings that are specific to one machine, in addition to paths and announced addresses.
+/// Runtime-configurable settings that are specific to one machine. Paths and announced addresses
+/// are also machine-specific, but are not listed here.
 const MACHINE_SPECIFIC: [&str; 7] = [
     "admin-hosts",
     "availability-zone",
@@ -58,8 +59,8 @@ fn why_not_cluster_wide(name: &str) -> Option<&'static str> {
 ///
 /// # Errors
 /// Fails if the setting is unknown or cannot be cluster-wide.
-pub fn cluster_setting_name(given: &[u8]) -> Result<&'static str, SetError> {
-    let name = to_single_line(given);
+pub fn cluster_setting_name(requested_name: &[u8]) -> Result<&'static str, SetError> {
+    let name = to_single_line(requested_name);
     let Some(target) = SettingTarget::find(&name) else { return Err(SetError::Unknown(name)) };
     match why_not_cluster_wide(target.setting_name()) {
         Some(why) => Err(SetError::Failed { name, why: why.to_owned() }),
@@ -125,8 +126,8 @@ impl Config {
 }
 
 impl LiveConfig {
-    /// Atomically applies cluster-wide settings on this node. `CONFIG REWRITE` saves them only on a
-    /// replicated server, where they result from a plain `CONFIG SET`.
+    /// Atomically applies cluster-wide settings on this node. `CONFIG REWRITE` saves such settings
+    /// only on a replicated server, because there they are set with a plain `CONFIG SET`.
     pub fn apply_cluster_settings(
         &self,
         pairs: &[(&[u8], &[u8])],

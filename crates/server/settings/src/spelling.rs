@@ -3,13 +3,13 @@
 /// Maximum edit distance between a misspelling and a suggested name.
 const MAX_EDITS: usize = 2;
 
-/// Returns the name that is most similar to `written`, if any is close enough.
-pub fn closest_match<'a>(written: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
-    let written = written.to_ascii_lowercase().replace('_', "-");
+/// Returns the name that is most similar to `input`, if any is close enough.
+pub fn closest_match<'a>(input: &str, names: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+    let input = input.to_ascii_lowercase().replace('_', "-");
     // Allow fewer edits for short names, where two edits could produce almost any other name.
-    let most = MAX_EDITS.min(written.chars().count() / 3);
+    let most = MAX_EDITS.min(input.chars().count() / 3);
     names
-        .map(|name| (strsim::osa_distance(&written, name), name))
+        .map(|name| (strsim::osa_distance(&input, name), name))
         .filter(|(edits, _)| *edits <= most)
         .min_by_key(|(edits, _)| *edits)
         .map(|(_, name)| name)

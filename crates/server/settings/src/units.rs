@@ -71,8 +71,8 @@ pub fn parse_durability(text: &str) -> Option<Durability> {
 }
 
 /// Formats a duration using the largest unit that divides it evenly.
-pub fn format_duration(span: Duration) -> String {
-    let total = u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
+pub fn format_duration(duration: Duration) -> String {
+    let total = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     let fits = |length: u64| total != 0 && total.is_multiple_of(length);
     let (unit, length) = SPANS.iter().find(|(_, length)| fits(*length)).unwrap_or(&("s", 1_000));
     format!("{}{unit}", total / length)

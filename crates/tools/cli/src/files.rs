@@ -81,8 +81,8 @@ pub struct InputFile {
 }
 
 impl InputFile {
-    pub fn open(place: &FileArg) -> Result<InputFile> {
-        let (length, reader): (_, Box<dyn Read>) = match place {
+    pub fn open(source: &FileArg) -> Result<InputFile> {
+        let (length, reader): (_, Box<dyn Read>) = match source {
             FileArg::Standard => (None, Box::new(io::stdin())),
             FileArg::File(path) => {
                 let open = || {
@@ -96,7 +96,7 @@ impl InputFile {
             }
         };
         let reader = BufReader::with_capacity(256 << 10, reader);
-        Ok(InputFile { place: place.clone(), length, reader })
+        Ok(InputFile { place: source.clone(), length, reader })
     }
 
     /// Returns up to `length` bytes from the start of the input without consuming them. For a pipe,
@@ -164,12 +164,12 @@ const STANDARD_OUTPUT: [&str; 3] = ["/dev/stdout", "/dev/fd/1", "/proc/self/fd/1
 
 impl<'a> OutputFile<'a> {
     /// Opens the destination for writing. Writes to standard output go through `output`.
-    pub fn create(place: &FileArg, output: &'a mut Output) -> Result<OutputFile<'a>> {
-        if let FileArg::File(path) = place {
+    pub fn create(destination: &FileArg, output: &'a mut Output) -> Result<OutputFile<'a>> {
+        if let FileArg::File(path) = destination {
             reject_url(path)?;
         }
-        match place {
-            FileArg::File(path) if !place.is_standard_output() => FileTarget::create(path)
+        match destination {
+            FileArg::File(path) if !destination.is_standard_output() => FileTarget::create(path)
                 .map(OutputFile::File)
                 .map_err(|error| Failure::from_file_error("create", path, &error)),
             _ => Ok(OutputFile::Standard(output)),
@@ -186,8 +186,8 @@ impl<'a> OutputFile<'a> {
         }
     }
 
-    /// Syncs the file and renames it to its final name. Standard output is flushed when the store
-    /// is closed.
+    /// Syncs the file and renames it to its final name. This does nothing for standard output,
+    /// which is flushed later, when the store is closed.
     pub fn finish(self) -> Result<()> {
         match self {
             OutputFile::Standard(_) => Ok(()),
@@ -227,7 +227,7 @@ impl FileTarget {
                 // the file it replaces.
                 let file = File::options().write(true).create_new(true).mode(0o600).open(&name)?;
                 if let Some((_, metadata)) = old.filter(|(_, metadata)| is_own(metadata)) {
-                    // Keeps the permissions of the replaced file.
+                    // Keep the permissions of the file that is being replaced.
                     file.set_permissions(metadata.permissions())?;
                 }
                 (file, Some(PathBuf::from(name)))
@@ -349,11 +349,11 @@ pub fn copy_with_signal_cleanup<T>(directory: &Path, copy: impl FnOnce() -> T) -
     let ending = Arc::new(Mutex::new(()));
     let lock = Arc::clone(&ending);
     let clean_up = move || {
-        // Hold the lock forever so that `copy_to` cannot return and report the failure that this
-        // cleanup causes.
+        // This cleanup makes the copy fail. Never release the lock, so that the copying thread
+        // cannot return and report that failure.
         std::mem::forget(lock.lock());
-        // Rename the partial copy before deleting it, so that the engine can neither add files to
-        // it nor publish what remains.
+        // Rename the partial copy before deleting it. The engine can then neither add files to it
+        // nor publish a half-deleted copy.
         if fs::rename(&unfinished, &discarded).is_ok() {
             let _ = fs::remove_dir_all(&discarded);
         }
@@ -389,7 +389,7 @@ pub struct ScratchDir {
 impl ScratchDir {
     /// Creates a scratch directory inside `parent`, so that both are on the same file system.
     /// `purpose` becomes part of its name. If `has_new_parent` is set, cleanup also removes the
-    /// parent unless it contains other files.
+    /// parent unless the parent contains other files.
     pub fn create(parent: &Path, purpose: &str, has_new_parent: bool) -> Result<ScratchDir> {
         let path = parent.join(format!("aryavarth-{purpose}-{}", std::process::id()));
         // Restrict access to the owner, because the parent may be a shared directory such as
@@ -424,11 +424,11 @@ impl ScratchDir {
     }
 
     /// Durably moves a file or directory out of the scratch directory and into its parent.
-    pub fn move_to_parent(&self, inside: &Path) -> Result<()> {
+    pub fn move_to_parent(&self, relative_path: &Path) -> Result<()> {
         let parent = self.path.parent().unwrap_or(&self.path);
-        let to = parent.join(inside.file_name().unwrap_or_default());
+        let to = parent.join(relative_path.file_name().unwrap_or_default());
         let release = || {
-            fs::rename(self.path.join(inside), &to)?;
+            fs::rename(self.path.join(relative_path), &to)?;
             File::open(parent)?.sync_all()
         };
         release().map_err(|error| Failure::from_file_error("create", &to, &error))
@@ -443,11 +443,12 @@ impl Drop for ScratchDir {
     }
 }
 
-/// Removes the parent of a temporary directory if it is new and empty.
+/// Removes the parent of the temporary directory `path`, provided that the parent was newly created
+/// and is empty.
 fn remove_parent(path: &Path, is_new: bool) {
     if let Some(parent) = path.parent().filter(|_| is_new) {
-        // After a successful command the parent contains the result, so this call is expected to
-        // fail.
+        // Ignore errors. If the command succeeded, the parent directory contains its output, so the
+        // removal is expected to fail.
         let _ = fs::remove_dir(parent);
     }
 }

@@ -37,8 +37,9 @@ pub enum JsonValue<'a> {
     Collection(Value),
 }
 
-/// Returns the content of either the `value` or the `value_base64` field. A collection that is
-/// malformed or of an unknown type is returned as its stored bytes in base64.
+/// Encodes a value for JSON output. The returned pair holds the `value` and `value_base64` fields,
+/// exactly one of which is set. If a collection is malformed or of an unknown type, its stored
+/// bytes are returned in base64.
 pub fn value_to_json_fields(
     tag: ValueTag,
     bytes: &[u8],
@@ -63,8 +64,9 @@ pub fn from_base64(text: impl AsRef<[u8]>) -> Result<Vec<u8>, String> {
     STANDARD.decode(text).map_err(|error| format!("not base64: {error}"))
 }
 
-/// Returns the name of a value's type, or `None` for a string. Falls back to the numeric tag for a
-/// type from a newer release, or for a large collection whose elements have not been loaded.
+/// Returns the name of a value's type, or `None` for a string. Returns the numeric tag instead if
+/// the type comes from a newer release, or if the value is a large collection whose elements have
+/// not been loaded.
 pub fn type_name(tag: ValueTag, value: &[u8]) -> Option<Cow<'static, str>> {
     match ValueType::from_record(tag, value).filter(|value_type| value_type.tag() == tag) {
         Some(ValueType::String) => None,

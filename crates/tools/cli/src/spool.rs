@@ -85,8 +85,8 @@ impl Write for Spool {
             }
             self.send_kept()?;
         }
-        // Buffer the data if possible. If the buffer cannot grow, fall back to blocking on the
-        // reader.
+        // Buffer the data if possible. If the buffer cannot grow, block until the process that
+        // reads the output has caught up.
         if self.end < LIMIT && self.keep(bytes).is_ok() {
             return Ok(bytes.len());
         }

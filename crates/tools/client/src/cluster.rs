@@ -69,7 +69,8 @@ impl LeaderRetryTimer {
         LeaderRetryTimer { timeout, since: None }
     }
 
-    /// Records progress, so that the next failure gets the whole timeout.
+    /// Resets the timer after progress has been made, so that the next failure is retried for the
+    /// full timeout.
     pub fn reset(&mut self) {
         self.since = None;
     }

@@ -160,8 +160,8 @@ mod tests {
 
     use super::*;
 
-    /// Sends each part in turn and returns the result of calling `read_reply` after it. Replies are
-    /// limited to 10 bytes.
+    /// Feeds each of `parts` to a connection, calling `read_reply` after each one, and returns the
+    /// results. Replies are limited to 10 bytes.
     fn outcomes(parts: &[&str]) -> Vec<String> {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         ours.set_nonblocking(true).unwrap();

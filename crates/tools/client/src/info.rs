@@ -38,7 +38,7 @@ impl Info {
         self.get("redis_mode").or_else(|| self.get("server_mode"))
     }
 
-    /// Returns the number and key count of each non-empty database.
+    /// Returns a `(database number, key count)` pair for each non-empty database.
     pub fn databases(&self) -> impl Iterator<Item = (u64, u64)> {
         self.fields().filter_map(|(name, value)| {
             Some((

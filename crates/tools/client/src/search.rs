@@ -23,8 +23,8 @@ const VECTOR_OPTIONS: [(&str, &str); 7] = [
     ("EF_RUNTIME", "EF_RUNTIME"),
     ("EPSILON", "EPSILON"),
 ];
-/// A probe word for detecting the `PHONETIC` option, which is visible only as the word's phonetic
-/// code in a query plan.
+/// A word that is used in a test query to detect the `PHONETIC` option. The only sign of that
+/// option is that the query plan contains the word's phonetic code.
 const PHONETIC_WORD: &str = "smith";
 const PHONETIC_SOUND: &str = "<SM0";
 const MALFORMED: &str = "FT.INFO has an unknown form";

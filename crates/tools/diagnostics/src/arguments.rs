@@ -29,14 +29,16 @@ pub fn version_option() -> clap::Arg {
     option.action(clap::ArgAction::Version).help("Print version")
 }
 
-/// Masks secret option values, and the credentials and query strings of URLs, in the process's
-/// arguments. `secrets_of` receives each option name without its dashes. Does nothing on systems
-/// without Linux's `/proc`.
-pub fn hide_secrets(secrets_of: impl Fn(&[u8]) -> SecretValues) {
+/// Masks secrets in the process's command-line arguments. This covers the values of secret options,
+/// as well as the credentials and query strings in URLs.
+///
+/// `classify_option` is called with each option name, without its dashes, to determine which of its
+/// values are secret. This function does nothing on systems without Linux's `/proc`.
+pub fn hide_secrets(classify_option: impl Fn(&[u8]) -> SecretValues) {
     let mut words: Vec<Vec<u8>> =
         original_arguments().iter().map(|word| word.as_encoded_bytes().to_vec()).collect();
     let line = words.join(&0);
-    mask(&mut words, secrets_of);
+    mask(&mut words, classify_option);
     let masked = words.join(&0);
     if masked != line {
         overwrite(&line, &masked);
@@ -84,8 +86,8 @@ fn overwrite(line: &[u8], masked: &[u8]) -> Option<()> {
     let memory = File::options().read(true).write(true).open("/proc/self/mem").ok()?;
     let mut found = vec![0; line.len()];
     memory.read_exact_at(&mut found, start).ok()?;
-    // Write only if the contents match, because under an emulator or loader this address holds
-    // different arguments.
+    // Overwrite the memory only if it contains the expected command line. Under an emulator or
+    // loader, this address holds different arguments.
     (found == line).then(|| memory.write_all_at(masked, start).ok())?
 }
 

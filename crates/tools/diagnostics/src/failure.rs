@@ -82,8 +82,8 @@ impl Failure {
         Failure::new(exit, format!("cannot {operation} {}: {source}", path.display()))
     }
 
-    pub fn has_exit_code(&self, kind: Exit) -> bool {
-        matches!(self, Failure::Reported { exit, .. } | Failure::Shown { exit } if *exit == kind)
+    pub fn has_exit_code(&self, code: Exit) -> bool {
+        matches!(self, Failure::Reported { exit, .. } | Failure::Shown { exit } if *exit == code)
     }
 
     /// Adds a prefix to the message.
@@ -94,30 +94,30 @@ impl Failure {
         self
     }
 
-    /// Marks the failure as occurring after the partial progress described by `done`. Because data
-    /// has already changed, `Unreachable` becomes `OutcomeUnknown`.
-    pub fn with_partial_progress(mut self, done: &str) -> Failure {
+    /// Marks the failure as occurring after the partial progress described by `progress`. Because
+    /// data has already changed, `Unreachable` becomes `OutcomeUnknown`.
+    pub fn with_partial_progress(mut self, progress: &str) -> Failure {
         if let Failure::Reported { exit: exit @ Exit::Unreachable, .. } = &mut self {
             *exit = Exit::OutcomeUnknown;
         }
-        self.with_prefix(&format!("after {done}"))
+        self.with_prefix(&format!("after {progress}"))
     }
 
-    /// Sets `advice` as the hint if the failure's exit code is `kind`.
-    pub fn with_hint_for(mut self, kind: Exit, advice: impl Into<String>) -> Failure {
+    /// Sets `advice` as the hint if the failure's exit code is `exit_code`.
+    pub fn with_hint_for(mut self, exit_code: Exit, advice: impl Into<String>) -> Failure {
         if let Failure::Reported { exit, hint, .. } = &mut self
-            && *exit == kind
+            && *exit == exit_code
         {
             *hint = Some(advice.into());
         }
         self
     }
 
-    /// Sets `advice` as the hint if the failure's exit code is `kind` and it has no hint yet.
-    pub fn with_default_hint_for(self, kind: Exit, advice: impl Into<String>) -> Failure {
+    /// Sets `advice` as the hint if the failure's exit code is `exit_code` and it has no hint yet.
+    pub fn with_default_hint_for(self, exit_code: Exit, advice: impl Into<String>) -> Failure {
         match self {
             Failure::Reported { hint: Some(_), .. } => self,
-            bare => bare.with_hint_for(kind, advice),
+            bare => bare.with_hint_for(exit_code, advice),
         }
     }
 
@@ -139,7 +139,8 @@ impl Failure {
         let hint = hint.as_deref();
         let text = match style {
             OutputStyle::Json => json(*exit, message, hint),
-            // Scripts depend on exactly this line, without the name of the program.
+            // Do not prefix the program's name, because scripts depend on the exact text of this
+            // line.
             OutputStyle::Text if *exit == Exit::NotFound => message.clone(),
             OutputStyle::Text => {
                 let hint = hint.map_or_else(String::new, |hint| format!("\nhint: {hint}"));

@@ -20,7 +20,8 @@ pub fn is_backup_directory(directory: &Path) -> bool {
         entry.file_name().as_encoded_bytes().starts_with(b"history-")
             && fs::read_dir(entry.path()).into_iter().flatten().flatten().any(has_shard)
     };
-    // An error from looking for the store is ignored here, because opening the store reports it.
+    // Ignore any error from `find_store_folder`, because it will be reported when the store is
+    // opened.
     entries.any(is_history)
         && matches!(KvStore::find_store_folder(&OsDisk::new(), directory), Ok(None))
 }

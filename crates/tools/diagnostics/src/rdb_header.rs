@@ -38,10 +38,10 @@ pub struct RdbOriginHeader {
 }
 
 impl RdbOriginHeader {
-    pub fn new(store: u64, sequence: Sequence) -> RdbOriginHeader {
+    pub fn new(store_id: u64, sequence: Sequence) -> RdbOriginHeader {
         RdbOriginHeader {
             sequence: Some(sequence),
-            store: Some(store),
+            store: Some(store_id),
             lineage: ServerFamily::Redis,
         }
     }

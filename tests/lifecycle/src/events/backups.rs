@@ -122,7 +122,8 @@ pub fn roll_back(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
 /// Rolls the running deployment back to a point in time, using the continuous backup.
 pub fn roll_back_to_time(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
-    // The first full backup must be older than the timestamp to restore.
+    // Wait for the first full backup, because only a point in time after that backup can be
+    // restored.
     await_backup(world)?;
     let moment = timestamp(now() + 200);
     let history = await_backup(world)?;

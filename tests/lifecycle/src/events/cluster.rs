@@ -73,8 +73,8 @@ pub fn fork_cluster(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result
     await_stable_slots(world)
 }
 
-/// Commits a write on every shard. With only two replicas running, this ensures that both have all
-/// earlier writes.
+/// Commits a write on every shard. When only two replicas are running, a commit needs both of them,
+/// so this ensures that both have all earlier writes.
 fn write_to_each_shard(world: &TestEnvironment<'_>) -> Result {
     retry("a write to each shard", || {
         let mut client = world.site.endpoint().connect()?;
@@ -114,7 +114,8 @@ pub fn split_shard(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result 
     await_stable_slots(world)
 }
 
-/// Waits until shards stop moving, because the comparison lists the keys one node at a time.
+/// Waits until shards stop moving. The dataset is later compared by listing the keys one node at a
+/// time, which is unreliable while shards move between nodes.
 fn await_stable_slots(world: &mut TestEnvironment<'_>) -> Result {
     world.site.wait_until_healthy()?;
     if world.configuration.satisfies("topology=replicated") {

@@ -28,8 +28,8 @@ pub fn inject_panics(world: &mut TestEnvironment<'_>, lines: &[String]) -> Resul
     }
     world.site.stop()?;
     for node in &mut world.site.nodes {
-        // Log to a separate file, because the harness fails the run if a panic appears in the usual
-        // log.
+        // Log to a separate file, because the harness fails the run if a panic appears in the
+        // node's regular log file.
         fs::write(own_log(node).0, "")?;
         node.arguments = vec!["--logfile".into(), own_log(node).0.display().to_string()];
         node.environment = vec![("PLANTED_CONTAINED_PANICS", subjects(node))];
@@ -58,8 +58,8 @@ pub fn inject_panics(world: &mut TestEnvironment<'_>, lines: &[String]) -> Resul
     world.write(lines)
 }
 
-/// Writes while indexing is disabled on all nodes. The indexes must include these writes after the
-/// next restart.
+/// Performs writes while indexing is disabled on all nodes. The indexes must include these writes
+/// after the next restart.
 pub fn pause_indexing(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     restart_with(&mut world.site, &["--search-indexing", "no"])?;
     for at in 0..world.site.nodes.len() {
@@ -106,8 +106,8 @@ fn search(site: &DeploymentUnderTest, at: usize) -> Result<String> {
     Ok(format_reply(&site.connect_to_node(at)?.try_call(SEARCH)?))
 }
 
-/// Checks that each node logs more failed keys than its count in `before`, and still finds the
-/// other hashes.
+/// Checks that each node has logged more keys that failed to be indexed than `before` lists for it,
+/// and that its searches still find the other hashes.
 fn check_indexing(site: &DeploymentUnderTest, before: &[usize]) -> Result {
     for (at, node) in site.nodes.iter().enumerate() {
         eventually("a key that panics in the log", || Ok(failed_keys(node) > before[at]))?;
@@ -135,8 +135,9 @@ fn check_searches(site: &DeploymentUnderTest) -> Result {
             failures += usize::from(reply.contains(INTERNAL));
         }
     }
-    // Expect at least one failure per node. In a replicated server each node fails its own search,
-    // while in a sharded cluster a panicking shard leader fails the searches of all nodes.
+    // Expect at least one failure per node. In a replicated server, the search fails locally on
+    // each node. In a sharded cluster, a panic on one shard's leader makes the search fail on all
+    // nodes.
     match failures >= site.nodes.len() {
         true => Ok(()),
         false => Err(Failure::Disturbed(format!("only {failures} searches have failed"))),

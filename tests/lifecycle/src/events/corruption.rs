@@ -8,16 +8,17 @@ use crate::process::Server;
 use crate::script::split_pipeline;
 use crate::world::TestEnvironment;
 
-/// Flips a bit in a different field of a large hash on each node and waits for the scrub to repair
-/// it. The scrub also compares the replicas, and must find no differences in the data left by
-/// earlier events.
+/// On each node, flips a bit in a large hash, using a different field for each node. Then waits for
+/// the scrub to repair the corruption. The scrub also compares the replicas, and must find no
+/// differences in the data left by earlier events.
 pub fn flip_bits(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let (before, after) = split_pipeline(lines);
     world.write(before)?;
     let run = fastrand::u64(..);
     let field = |node: usize| format!("field-{run}-of-{node}");
     let mut writes = vec!["HSET flipped @pairs:0:100:100".to_owned()];
-    // Use a long value, because a short field would share a block that the next write replaces.
+    // Use a long value, so that each field gets its own record. A short field would share a block
+    // with other fields, and the next write would replace that block.
     let value = "x".repeat(300);
     writes.extend(
         (0..world.site.nodes.len()).map(|node| format!("HSET flipped {} {value}", field(node))),
@@ -46,8 +47,8 @@ pub fn flip_bits(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.site.wait_until_healthy()
 }
 
-/// Flips a bit in the first record that contains `bytes`. Only one record is corrupted because the
-/// event waits for only one repair, and a second corrupt record, for example in the change stream,
+/// Flips a bit in the first record that contains `bytes`. Only one record is corrupted, because the
+/// test event waits for only one repair. A second corrupt record, for example in the change stream,
 /// could make the leader step down.
 fn flip(node: &Server, bytes: &[u8]) -> Result {
     for entry in fs::read_dir(node.dir.join("segments"))? {

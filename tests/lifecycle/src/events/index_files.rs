@@ -76,8 +76,9 @@ pub fn corrupt(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     })
 }
 
-/// Restores index files that are older than the log. They are taken from the first node, so on the
-/// other nodes they also belong to a different store.
+/// Replaces each node's index files with stale copies that are older than the log. The copies come
+/// from the first node, so on the other nodes they are not only stale but also belong to a
+/// different store.
 pub fn restore_stale_files(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     stop_with_files(world)?;
     let kept = PathBuf::from(world.new_temp_path("index-files"));
@@ -142,7 +143,8 @@ pub fn install_snapshot_over_old_index(
     behind.start()?;
     behind.arguments.clear();
     eventually("a snapshot", || Ok(snapshots(&behind) > earlier))?;
-    // Restart the node, which must then also recover the snapshot's changes from its log.
+    // Restart the node to check that it also recovers the changes made by the snapshot, which it
+    // must replay from its log.
     behind.kill();
     behind.start()?;
     world.site.nodes.insert(0, behind);

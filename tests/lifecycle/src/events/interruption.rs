@@ -70,7 +70,8 @@ pub fn kill_while_loading(world: &mut TestEnvironment<'_>, lines: &[String]) -> 
     let old = world.expected_contents()?;
     let mut peer = world.start_redis_with_model_data()?;
     world.write_to(&Endpoint::for_server(&peer), lines)?;
-    // The ballast keys prolong the load and make the new data differ from the old in every shard.
+    // Add filler keys, which make the snapshot take longer to load and ensure that the new data
+    // differs from the old in every shard.
     let keys = || (0..240).map(|at| format!("{{{}}}ballast{at}", ["a", "b", "c"][at % 3]));
     let each = |line: &str| keys().map(|key| line.replace('?', &key)).collect::<Vec<_>>();
     world.write_to(&Endpoint::for_server(&peer), &each("SADD ? @members:0:150"))?;

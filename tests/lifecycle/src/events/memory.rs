@@ -1,4 +1,4 @@
-//! Events at the limits of `maxmemory` and `memory-budget`.
+//! Lifecycle test events that push the server to its `maxmemory` and `memory-budget` limits.
 
 use aryavarth_resp::Value;
 
@@ -37,8 +37,8 @@ pub fn trigger_compression(world: &mut TestEnvironment<'_>, lines: &[String]) ->
     if is_cluster { world.site.configure("CONFIG SET raft-log-keep 100000000") } else { Ok(()) }
 }
 
-/// Writes a total of twice the memory limit while deleting it along the way. No key may be evicted
-/// and no write rejected.
+/// Repeatedly writes and deletes data until twice the memory limit has been written in total. This
+/// must not cause any key to be evicted or any write to be rejected.
 pub fn write_and_delete_keys(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let mut round: Vec<String> =
@@ -136,7 +136,8 @@ pub fn exceed_maxmemory(world: &mut TestEnvironment<'_>, lines: &[String]) -> Re
     if let Some(length) = lengths.iter().find(|it| *it != "0" && *it != "4000") {
         return fail_with(format!("a value of 4000 bytes has {length}"));
     }
-    // Tolerate the eviction of a few long-lived keys, which Redis's sampling would also allow.
+    // Tolerate the eviction of a few long-lived keys. Redis could evict them too, because it
+    // chooses keys by sampling.
     let kept = lengths[..200].iter().filter(|it| *it != "0").count();
     if policy == "volatile-ttl" && kept < 150 {
         return fail_with(format!(

@@ -79,8 +79,8 @@ pub fn migrate_from_sentinel(world: &mut TestEnvironment<'_>, lines: &[String]) 
     finish(world, site, sentinel.port)
 }
 
-/// Migrates from a Redis Cluster with two primaries, which receives half of the keys before the
-/// migration starts and half during it.
+/// Migrates from a Redis Cluster with two primaries. Half of the keys are written to that cluster
+/// before the migration starts, and the other half while it runs.
 pub fn migrate_from_cluster(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     world.site.kill();

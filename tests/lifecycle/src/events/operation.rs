@@ -60,7 +60,8 @@ pub fn compact(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.site.start()
 }
 
-/// Changes settings between two pipelines and usually persists them with `CONFIG REWRITE`.
+/// Changes settings between two pipelines of writes. In most runs, it then persists the settings
+/// with `CONFIG REWRITE`.
 pub fn change_settings(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let (before, after) = split_pipeline(lines);
     world.write(before)?;
@@ -75,8 +76,8 @@ pub fn change_settings(world: &mut TestEnvironment<'_>, lines: &[String]) -> Res
     if saves(world, turn) { world.site.call_on_every_node("CONFIG REWRITE") } else { Ok(()) }
 }
 
-/// Returns whether to save the configuration to disk this time. A replicated server often skips
-/// this, because it must retain users and settings even if its files are stale.
+/// Returns whether to save the configuration to disk this time. For a replicated server the save is
+/// often skipped, to test that the server retains users and settings even if its files are stale.
 fn saves(world: &TestEnvironment<'_>, turn: usize) -> bool {
     world.configuration.satisfies("topology!=replicated") || turn.is_multiple_of(3)
 }
@@ -120,8 +121,8 @@ pub fn read_changes(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result
     Client::connect(copy.port)?.send_sequentially(&commands)?;
     let mut wanted = world.expected_contents()?;
     let mut found = DatasetContents::read(&Endpoint::for_server(&copy), &wanted)?;
-    // Ignore functions, which the change stream omits, and short-lived keys, which the copy expires
-    // by its own clock.
+    // Ignore functions, because the change stream omits them. Also ignore short-lived keys, because
+    // the server that holds the copy expires them by its own clock.
     for contents in [&mut wanted, &mut found] {
         contents.libraries.clear();
         contents.keys.retain(|(_, key), _| !key.windows(4).any(|it| it == b"soon"));

@@ -1,5 +1,5 @@
-//! Test events in which Aryavarth starts from RDB or append-only files written by Redis, or the
-//! other way around.
+//! Lifecycle test events in which Aryavarth starts from RDB or append-only files written by Redis,
+//! or Redis starts from files written by Aryavarth.
 
 use std::fs;
 use std::path::Path;
@@ -49,7 +49,8 @@ pub fn start_from_aof(world: &mut TestEnvironment<'_>, lines: &[String]) -> Resu
 /// store.
 fn take_over(world: &mut TestEnvironment<'_>, mut peer: Server, files: &str) -> Result {
     peer.stop()?;
-    // Wait for imminent deadlines now, so that they pass while no server is running on the files.
+    // This call waits for keys that are about to expire. Make it now, so that those keys expire
+    // while no server is using the files.
     world.expected_contents()?;
     let dir = peer.dir.display().to_string();
     let mut configuration = world.standalone_configuration();
@@ -83,8 +84,9 @@ pub fn run_redis_on_data_dir(world: &mut TestEnvironment<'_>, lines: &[String]) 
     start_on_other_files(world)
 }
 
-/// Starts the server after its files were replaced. The old stores kept by earlier loads are
-/// deleted first, because the server refuses to keep more than a few at startup.
+/// Starts the server after its files were replaced. Each time the server loads such files, it keeps
+/// its previous store. Those old stores are deleted first, because the server refuses to accumulate
+/// more than a few.
 fn start_on_other_files(world: &mut TestEnvironment<'_>) -> Result {
     for entry in fs::read_dir(world.site.dir())? {
         let entry = entry?;
@@ -121,7 +123,7 @@ pub fn inject_save_failure(world: &mut TestEnvironment<'_>, lines: &[String]) ->
     let outdated = dump.with_extension("rdb.outdated");
     let temporary = dump.with_extension("rdb.tmp");
     let mut client = world.site.connect_to_node(leader)?;
-    // A periodic save may be running, and using the name of the temporary file.
+    // Retry, because a periodic save may be running and may already be using the temporary file.
     retry("SAVE", || client.call("SAVE").map_err(Failure::into_transient))?;
     eventually("saves to be blocked", || Ok(fs::create_dir(&temporary).is_ok()))?;
     world.write(&[format!("SET {{a}}unsaved {}", world.next_number())])?;

@@ -70,7 +70,8 @@ impl ProcedureBuilder {
     }
 
     fn write(&mut self, server: &str) {
-        // Use only commands from the oldest Redis version, so that any version can be the model.
+        // Use only commands that the oldest Redis version supports, so that any version can serve
+        // as the reference model.
         let mut oldest = Configuration::default();
         oldest.set("model=redis-7.0").expect("a choice of the table");
         let lines = Generator::new(&mut self.random, &oldest).short_pipeline();
@@ -96,7 +97,8 @@ impl ProcedureBuilder {
         self.add(&format!("{}call {server} {command}", if may_refuse { "try " } else { "" }));
     }
 
-    /// Adds `steps`, in which `?` is the path of a new backup of `original`.
+    /// Adds `steps` that back up `original`. Each `?` in `steps` is replaced with the path of the
+    /// new backup.
     fn back_up(&mut self, steps: &str, original: &'static str) {
         let path = format!("backups/{}", self.backups.len());
         self.add(&steps.replace('?', &path));
@@ -124,8 +126,8 @@ impl ProcedureBuilder {
         }
     }
 
-    /// Adds a random action on the running server. Returns whether the server may refuse its next
-    /// startup as a result.
+    /// Adds a random action on the running server. Returns whether the server may refuse to restart
+    /// as a result.
     fn while_running(&mut self) -> bool {
         match self.random.u8(..12) {
             0..=2 => self.write("a"),
@@ -162,8 +164,8 @@ impl ProcedureBuilder {
         false
     }
 
-    /// Adds a random action on the stopped server's files. Returns whether the server may refuse
-    /// its next startup as a result.
+    /// Appends a random step that manipulates the server's files while it is stopped. Returns
+    /// whether the server may refuse to start afterwards.
     fn while_stopped(&mut self) -> bool {
         match self.random.u8(..8) {
             0 => self.back_up("copy a ?", "a"),
@@ -224,8 +226,9 @@ impl ProcedureBuilder {
         }
     }
 
-    /// Adds one episode for a replication group and returns the resulting primary. All servers are
-    /// running before and after the episode.
+    /// Adds a randomly chosen sequence of steps (an episode) for a primary and its replicas, and
+    /// returns the server that is the primary afterwards. All servers are running before and after
+    /// the episode.
     fn episode_of_group(&mut self, primary: &'static str, failover: Failover) -> &'static str {
         let replicas: Vec<&str> = SERVERS.into_iter().filter(|it| *it != primary).collect();
         let replica = self.pick(&replicas);

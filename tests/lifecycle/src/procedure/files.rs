@@ -89,8 +89,8 @@ pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
     })
 }
 
-/// Returns whether both paths exist and [`copy`] would change no data. Manifests are ignored,
-/// because they contain no data.
+/// Returns whether both paths exist and hold the same data, so that [`copy`] would change nothing.
+/// Manifests are ignored, because they contain no data.
 pub fn have_same_contents(one: &Path, other: &Path) -> bool {
     let content = |path: &Path| -> Option<Vec<(Option<OsString>, u64)>> {
         let named = |(file, hash): (PathBuf, u64)| (file.file_name().map(Into::into), hash);

@@ -38,15 +38,17 @@ impl ObservedState {
 }
 
 impl History {
-    /// Returns the commands that complete write `number` and add it to the history. The counter and
-    /// the list reveal a write that is applied twice.
-    pub fn marker_commands(&self, number: usize) -> [String; 6] {
-        let numbers: Vec<String> = self.0.iter().chain([&number]).map(usize::to_string).collect();
+    /// Returns the commands that finish the write with the given `write_number` and record it in
+    /// the history. They increment a counter and append to a list, which makes it detectable if the
+    /// write is applied twice.
+    pub fn marker_commands(&self, write_number: usize) -> [String; 6] {
+        let numbers: Vec<String> =
+            self.0.iter().chain([&write_number]).map(usize::to_string).collect();
         [
             "SELECT 0".into(),
-            format!("SET key{number} value{number} EX 100000"),
-            format!("HSET fields last {number} field{number} @bytes:100"),
-            format!("RPUSH queue {number}"),
+            format!("SET key{write_number} value{write_number} EX 100000"),
+            format!("HSET fields last {write_number} field{write_number} @bytes:100"),
+            format!("RPUSH queue {write_number}"),
             "INCR total".into(),
             format!("SET history {}", numbers.join(",")),
         ]

@@ -20,7 +20,7 @@ use crate::settings::Configuration;
 
 #[derive(Clone, Default)]
 pub struct Procedure {
-    /// The settings of the run, of which procedures use only `model`.
+    /// The settings of the test run. Procedures use only the `model` setting.
     pub configuration: Configuration,
     pub steps: Vec<Step>,
 }
@@ -36,7 +36,7 @@ pub struct Step {
 #[derive(Clone)]
 pub enum Action {
     Start(String, Program, Vec<String>),
-    /// A numbered write to a running server.
+    /// A write to the named running server. Each write is identified by a number.
     Write(String),
     /// Any other action on the named running server.
     Control(String, ControlAction),
@@ -50,7 +50,7 @@ pub enum Program {
     Tested,
     /// Redis in both compared deployments, to represent the state before a migration.
     Redis,
-    /// Redis Sentinel in both compared deployments.
+    /// Runs Redis Sentinel in both of the deployments that are being compared.
     Sentinel,
 }
 
@@ -71,7 +71,8 @@ pub enum ControlAction {
     Failover,
 }
 
-/// A file operation by the operator. Paths are relative to each side's root directory.
+/// A file operation that the operator performs on both of the compared deployments. Paths are
+/// relative to each deployment's root directory.
 #[derive(Clone)]
 pub enum FileChange {
     Copy(PathBuf, PathBuf),
@@ -133,7 +134,8 @@ fn parse_action(words: &[String]) -> Option<Action> {
     })
 }
 
-/// Parses a relative path, returning `None` if it could escape the side's root directory.
+/// Parses a relative path, returning `None` if it could escape the root directory of the servers
+/// under test.
 fn path(word: &str) -> Option<PathBuf> {
     word.split('/').all(|part| !["", ".", ".."].contains(&part)).then(|| word.into())
 }

@@ -20,11 +20,11 @@ pub fn settings(primary: &str) -> Vec<String> {
     lines.map(|line| format!("sentinel {line}")).into()
 }
 
-pub fn prepare(sentinel: u16) -> Result {
+pub fn prepare(sentinel_port: u16) -> Result {
     for timeout in ["tilt-trigger", "min-link-reconnect-period", "slave-reconf-timeout"] {
-        call(sentinel, &format!("SENTINEL DEBUG {timeout} 3600000"))?;
+        call(sentinel_port, &format!("SENTINEL DEBUG {timeout} 3600000"))?;
     }
-    call(sentinel, LONG_PERIODS).map(drop)
+    call(sentinel_port, LONG_PERIODS).map(drop)
 }
 
 /// Waits until `condition` holds, making the Sentinel poll its servers between attempts.

@@ -24,8 +24,9 @@ const SETTINGS: &str =
     "hz 100\nrepl-diskless-sync-delay 0\nappendfsync always\nshutdown-timeout 50\n";
 /// How long to wait after downloading a snapshot before copying files.
 ///
-/// During this time, the server assumes that the client may still be writing the download. If it
-/// were killed and restarted, it would mistake a restored copy for that download and not load it.
+/// During this time, the server assumes that the client may still be writing the downloaded file.
+/// If the server were killed and restarted, it would mistake a restored RDB file for that download
+/// and would not load it.
 const FETCH_DELAY: Duration = Duration::from_millis(6100);
 /// Fields of `INFO` that are all 0 once the server has finished writing its files.
 const PENDING_WORK: [&str; 4] = [
@@ -75,10 +76,20 @@ pub struct TestDeployment {
 }
 
 impl TestDeployment {
-    pub fn new(root: &Path, tested: PathBuf, redis: PathBuf) -> Result<TestDeployment> {
+    pub fn new(
+        root: &Path,
+        tested_binary: PathBuf,
+        redis_binary: PathBuf,
+    ) -> Result<TestDeployment> {
         fs::create_dir_all(root)?;
         let root = root.canonicalize()?;
-        Ok(TestDeployment { root, tested, redis, instances: BTreeMap::new(), last_fetch: None })
+        Ok(TestDeployment {
+            root,
+            tested: tested_binary,
+            redis: redis_binary,
+            instances: BTreeMap::new(),
+            last_fetch: None,
+        })
     }
 
     pub fn path(&self, path: &Path) -> PathBuf {
@@ -371,8 +382,8 @@ impl TestDeployment {
         Ok(())
     }
 
-    /// Returns whether the server's replica list is free of running servers that no longer
-    /// replicate from it.
+    /// Returns whether every running server that `name` lists as a replica still replicates from
+    /// it.
     fn knows_replicas(&self, name: &str) -> Result<bool> {
         let replicas = info_sections(self.server(name).port, "replication")?;
         for (other, instance) in self.running() {

@@ -1,8 +1,9 @@
-//! Executes each step of a procedure on both sides and checks the data that they serve afterwards.
+//! Executes each step of a procedure on both Redis and Aryavarth, and checks the data that they
+//! serve afterwards.
 //!
-//! The two sides are kept in sync: Redis skips the steps that Aryavarth legitimately rejected, and
-//! receives the writes that Aryavarth legitimately retained. An accepted difference therefore
-//! cannot mask a later one.
+//! The two deployments are kept in sync: Redis skips the steps that Aryavarth legitimately
+//! rejected, and receives the writes that Aryavarth legitimately retained. An accepted difference
+//! therefore cannot mask a later one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -25,7 +26,7 @@ pub struct DifferentialRun {
     ours: TestDeployment,
     ledger: FileTracker,
     /// For each restarted server, the ways in which its data may differ from that of Redis. An
-    /// entry lasts until both serve the same data again.
+    /// entry is removed once the server and Redis serve the same data again.
     allowances: BTreeMap<String, AllowedStates>,
     /// The commands of each numbered write as they were sent to Redis. Numbering starts at 1.
     writes: Vec<Vec<CommandArgs>>,

@@ -40,7 +40,8 @@ pub struct RejectedStep {
     /// The code of the error reply, or an empty string if the step was not a command.
     pub code: String,
     pub message: String,
-    /// File and setting names, one of which the message must mention unless the list is empty.
+    /// Names of files and settings. Unless the list is empty, `message` must mention at least one
+    /// of them.
     pub subjects: Vec<String>,
     /// Snapshots of the files before and after the step.
     pub files: [DirectorySnapshot; 2],
@@ -60,8 +61,8 @@ impl RejectedStep {
     }
 }
 
-/// Checks that both sides either completed the step with the same replies or rejected it with the
-/// same error code.
+/// Checks that Redis and Aryavarth either both completed the step with the same replies, or both
+/// rejected it with the same error code.
 pub fn compare_outcomes(redis: &Outcome, ours: &Outcome) -> Result {
     match (redis, ours) {
         (Outcome::Done(wanted), Outcome::Done(found)) if wanted == found => Ok(()),
@@ -104,7 +105,7 @@ impl DataLocation {
     }
 }
 
-/// The states that Aryavarth may serve after startup instead of the one that Redis serves.
+/// The ways in which Aryavarth's data may legitimately differ from Redis's after startup.
 #[derive(Default)]
 pub struct AllowedStates {
     served_last: Option<History>,
@@ -112,8 +113,8 @@ pub struct AllowedStates {
 }
 
 impl AllowedStates {
-    /// Returns the writes that Aryavarth legitimately has beyond those of Redis, or fails if the
-    /// difference is not allowed. `load` uses a Redis to read the history in an RDB file.
+    /// Returns the writes that Aryavarth has but Redis does not, or fails if that difference is not
+    /// allowed. `load` reads the history in an RDB file by loading the file into a Redis server.
     pub fn extra_writes<'h>(
         &self,
         redis: &History,
@@ -140,34 +141,36 @@ impl AllowedStates {
     }
 }
 
-/// Tracks the state last served from each data location and the operator's changes to files. All
-/// paths refer to the Redis side.
+/// Tracks which data a server last served from each data location, and which files the operator has
+/// changed. All paths are those of the Redis deployment, not the Aryavarth one.
 #[derive(Default)]
 pub struct FileTracker {
-    /// The history last served for each combination of `dir` and `dbfilename`.
+    /// For each combination of `dir` and `dbfilename`, the history of the data that was most
+    /// recently served from that location.
     served: BTreeMap<(PathBuf, String), History>,
-    /// Files that the operator has touched and that no server has since read at startup. The value
-    /// is `None` for a removed file.
+    /// Files that the operator has touched, and that have not yet been read by a starting server.
+    /// The value is `None` if the file was removed.
     touched: BTreeMap<PathBuf, Option<FileStamp>>,
     /// The copied directories in which no server has run yet.
     copies: BTreeSet<PathBuf>,
-    /// The touched files whose contents stayed the same on the Aryavarth side.
+    /// The files in `touched` whose contents did not actually change in the Aryavarth deployment.
     unchanged: BTreeSet<PathBuf>,
-    /// The most recently fetched snapshot file and the RDB file of its source server. Cleared when
-    /// any server stops.
+    /// The path of the most recently fetched snapshot, and the path of the RDB file of the server
+    /// that it was fetched from. Cleared when any server stops.
     fetched: Option<(PathBuf, PathBuf)>,
 }
 
 impl FileTracker {
-    pub fn record_observed_history(&mut self, place: &DataLocation, history: &History) {
-        let key = (place.dir.clone(), place.dbfilename.clone());
+    pub fn record_observed_history(&mut self, location: &DataLocation, history: &History) {
+        let key = (location.dir.clone(), location.dbfilename.clone());
         // An existing store is never removed or hidden, even if persistence is later disabled.
-        if !place.keeps_nothing || self.served.contains_key(&key) {
+        if !location.keeps_nothing || self.served.contains_key(&key) {
             self.served.insert(key, history.clone());
         }
-        self.copies.remove(&place.dir);
-        // Forget removals, because a running server does not lose its data when a file is deleted.
-        self.touched.retain(|path, stamp| stamp.is_some() || !path.starts_with(&place.dir));
+        self.copies.remove(&location.dir);
+        // Forget which files the operator has removed from this directory, because a running server
+        // does not lose its data when a file is deleted.
+        self.touched.retain(|path, stamp| stamp.is_some() || !path.starts_with(&location.dir));
     }
 
     /// Records that the operator has added, changed or removed `path`.
@@ -227,26 +230,26 @@ impl FileTracker {
         self.fetched = None;
     }
 
-    /// Forgets the touched files that Redis has since overwritten.
+    /// Stops tracking files that the test procedure modified, if Redis has overwritten them since.
     pub fn untrack_overwritten_files(&mut self) {
         self.touched.retain(|path, stamp| FileStamp::for_path(path) == *stamp);
     }
 
-    /// Records that a server has started at `place`, and returns the differences from Redis that it
-    /// is allowed.
-    pub fn allowed_states_at_startup(&mut self, place: &DataLocation) -> AllowedStates {
-        let is_copy = self.copies.contains(&place.dir);
-        let mut read = self.touched.iter().filter(|(path, _)| place.reads(path));
+    /// Records that a server has started at `location`. Returns the states that it is allowed to
+    /// serve even though Redis would serve something else.
+    pub fn allowed_states_at_startup(&mut self, location: &DataLocation) -> AllowedStates {
+        let is_copy = self.copies.contains(&location.dir);
+        let mut read = self.touched.iter().filter(|(path, _)| location.reads(path));
         let is_touched =
             read.any(|(path, stamp)| !is_copy || stamp.is_some() && !self.unchanged.contains(path));
         let has_lapsed =
-            |path: &Path| path.starts_with(&place.dir) && self.unchanged.contains(path);
-        self.touched.retain(|path, _| !place.reads(path) && !has_lapsed(path));
-        let served = self.served.get(&(place.dir.clone(), place.dbfilename.clone()));
-        let rdb_file = place.rdb_file();
+            |path: &Path| path.starts_with(&location.dir) && self.unchanged.contains(path);
+        self.touched.retain(|path, _| !location.reads(path) && !has_lapsed(path));
+        let served = self.served.get(&(location.dir.clone(), location.dbfilename.clone()));
+        let rdb_file = location.rdb_file();
         AllowedStates {
             served_last: served.filter(|_| !is_touched).cloned(),
-            ignored_rdb_file: (!place.reads(&rdb_file) && rdb_file.exists()).then_some(rdb_file),
+            ignored_rdb_file: (!location.reads(&rdb_file) && rdb_file.exists()).then_some(rdb_file),
         }
     }
 }
@@ -261,15 +264,15 @@ mod tests {
         DataLocation { dir, dbfilename, append_only: Vec::new(), keeps_nothing: false }
     }
 
-    /// Creates a tracker in which `place` has served the writes 1, 2 and 3.
+    /// Creates a tracker that has observed the writes 1, 2 and 3 being served from `place`.
     fn ledger(place: &DataLocation) -> FileTracker {
         let mut ledger = FileTracker::default();
         ledger.record_observed_history(place, &History(vec![1, 2, 3]));
         ledger
     }
 
-    /// Returns whether serving `ours` instead of `redis` is allowed, assuming that any RDB file
-    /// contains only write 7.
+    /// Returns whether the server may start with the write history `ours` when Redis has the
+    /// history `redis`. Every RDB file is assumed to contain only write 7.
     fn allows(
         ledger: &mut FileTracker,
         place: &DataLocation,

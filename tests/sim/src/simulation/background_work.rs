@@ -13,20 +13,21 @@ const SEED_INTERVAL: u64 = 4;
 /// Probability that a machine runs a compaction in a tick, in thousandths.
 const COMPACTION: u64 = 150;
 const CHECKPOINT: u64 = 50;
-/// Probability per tick, in thousandths, that a machine's data limit is set below its current size.
-/// Only keys with an expiry are evicted, so their values may vanish at any time but must not
-/// reappear.
+/// Probability per tick, in thousandths, that a machine's data limit is set below the current size
+/// of its data, which triggers eviction. Only keys with an expiry are evicted. Their values may
+/// therefore vanish at any time, but must not reappear.
 const LIMIT: u64 = 20;
 const NO_LIMIT: u64 = 200;
-/// Maximum number of bytes by which an injected data limit is below the current data size.
+/// When the simulation imposes a data limit, it sets the limit at most this many bytes below the
+/// current data size.
 const EXCESS: u64 = 400;
 /// Probability that a low-memory machine loses its page cache in a tick, in thousandths.
 const PAGE_EVICTION: u64 = 300;
 
 #[derive(Debug)]
 pub struct BackgroundWork {
-    /// A separate generator, so that background work does not change a seed's other random
-    /// decisions. `None` if it is disabled for this seed.
+    /// A separate random number generator, so that background work does not affect the other random
+    /// decisions for a seed. `None` if background work is disabled for this seed.
     random: Option<Random>,
     /// Decides when page caches are evicted. `None` if the logs fit into memory.
     page_evictions: Option<Random>,

@@ -56,7 +56,8 @@ enum Content {
 }
 
 impl TestRegister {
-    /// Returns the register with the given number in `shard`. Odd numbers are pairs of keys.
+    /// Returns the register with the given number in `shard`. A register with an odd number
+    /// consists of two keys.
     pub fn new(shards: ShardCount, shard: ShardId, number: u8) -> TestRegister {
         let name = format!("{{{}}}{number}", hash_tag_for_shard(shards, shard)).into_bytes();
         let half = |which: &[u8]| [&name, which].concat();
@@ -124,7 +125,7 @@ pub enum RequestStyle {
 const SLOWNESS: u128 = 1_050;
 
 impl RequestStyle {
-    /// Returns the maximum staleness of a read in this style, in microseconds.
+    /// Returns how stale a read may be when it uses this request style, in microseconds.
     pub fn max_staleness_micros(self) -> u64 {
         let RequestStyle::Stale(bound) = self else { return 0 };
         u64::try_from(bound.as_micros() * SLOWNESS / 1_000).unwrap_or(u64::MAX)
@@ -253,8 +254,9 @@ impl Connection {
             reply if !is_transaction => vec![reply],
             reply => return Err(RequestFailure::Wrong(format!("{request:?}: {reply:?}"))),
         };
-        // A read inside a transaction may fail because of disk corruption. A write must be atomic,
-        // so a partial failure is an invalid reply.
+        // A read inside a transaction may fail because of disk corruption, so an error is
+        // acceptable for reads. It is not acceptable for writes, because a transaction must never
+        // be applied partially.
         let error = answers.iter().find(|answer| matches!(answer, Reply::Error(_)));
         if let (Request::Read, Some(Reply::Error(text))) = (request, error) {
             return Err(classify_error(text));

@@ -98,7 +98,8 @@ pub struct Workload {
     pub reads: u64,
     /// The fraction of requests that target expiring keys, in thousandths.
     pub expiring: u64,
-    /// The fraction of reads of non-expiring keys that any replica may serve, in thousandths.
+    /// The fraction of reads that any replica may serve, in thousandths. This applies only to keys
+    /// that do not expire.
     pub following: u64,
     pub content: WorkloadValueType,
 }

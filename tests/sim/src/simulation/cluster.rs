@@ -19,14 +19,15 @@ use super::trace::{Trace, TraceMode};
 /// Time limit for bootstrapping the cluster, and for each step at the end of a run.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
 pub const TICK: Duration = Duration::from_millis(50);
-/// Time limit for replicas to move to their assigned nodes. It allows for a lost placement order to
-/// time out.
+/// Time limit for replicas to move to their assigned nodes. It includes enough time for a placement
+/// request to be lost and to time out.
 pub const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The first seed that simulates a replicated server instead of a sharded cluster.
 pub const FIRST_REPLICATED_SEED: u64 = 1_000_000;
-/// The first seed in which the nodes' logs exceed their memory. The lower seed ranges repeat from
-/// here: sharded clusters first, then replicated servers.
+/// The first seed that simulates nodes whose logs do not fit in memory. The seeds from here on
+/// follow the same pattern as those from 0: first a range of sharded clusters, then a range of
+/// replicated servers.
 pub const FIRST_LOW_MEMORY_SEED: u64 = 2_000_000;
 /// The memory budget for records in low-memory runs, in bytes.
 const TINY_BUDGET: u64 = 8 << 10;
@@ -51,14 +52,14 @@ pub struct Cluster {
     pub today: UnixMillis,
     /// Machines whose wall clocks are wrong.
     pub wrong_clocks: BTreeSet<MachineId>,
-    /// Whether threads and disks stall. A stall lasts for seconds and leaves less time for other
-    /// faults, so only every fourth seed has them.
+    /// Whether this run makes threads and disks stall. Only every fourth seed does, because a stall
+    /// lasts for seconds and leaves less time for other faults.
     pub has_stalls: bool,
 }
 
 impl Cluster {
     /// Creates the cluster configuration for a seed, without any machines yet.
-    pub fn new(seed: u64, events: TraceMode) -> Cluster {
+    pub fn new(seed: u64, trace_mode: TraceMode) -> Cluster {
         let mut random = Random::new(seed ^ 0x005E_ED0F_A11C_E000);
         let network_random = random.fork();
         let is_replicated = seed % FIRST_LOW_MEMORY_SEED >= FIRST_REPLICATED_SEED;
@@ -69,8 +70,8 @@ impl Cluster {
             _ => &[1, 2, 3],
         };
         let shards = ShardCount::new(*random.pick(counts)).expect("few shards are allowed");
-        // A third of the clusters grow by splitting shards. The choice draws no random value, so it
-        // does not affect the other seeds.
+        // A third of the clusters grow by splitting shards. This is decided by the seed itself
+        // instead of by the random generator, so that the runs of the other seeds stay the same.
         let sharding = match seed % 3 {
             2 => Sharding::Growing(shards),
             _ => Sharding::Fixed(shards),
@@ -78,7 +79,7 @@ impl Cluster {
         let replicated = if is_replicated { Switch::Yes } else { Switch::No };
         let memory_budget = (seed >= FIRST_LOW_MEMORY_SEED).then_some(TINY_BUDGET);
         let settings = Settings { replicated, memory_budget, ..Settings::randomized(&mut random) };
-        let environment = Environment::new(events, network_random, sharding, settings);
+        let environment = Environment::new(trace_mode, network_random, sharding, settings);
         let (machines, factor) = *random.pick(&[(3, 3), (3, 3), (4, 3), (5, 3), (5, 5)]);
         Cluster {
             random,

@@ -105,9 +105,9 @@ impl Client {
     }
 }
 
-/// Builds the commands for a request on a hash. They never read elements after a write, because a
-/// failed read would leave the request partly applied.
-pub fn build_commands(key: &[u8], request: Request, transaction: bool) -> Vec<Command> {
+/// Builds the commands for a request on a hash. The commands never read elements after a write,
+/// because a failed read would leave the request partly applied.
+pub fn build_commands(key: &[u8], request: Request, use_transaction: bool) -> Vec<Command> {
     let inner = match request {
         Request::Read => vec![command(&[b"HGETALL", key])],
         Request::Remove => vec![command(&[b"DEL", key])],
@@ -129,7 +129,7 @@ pub fn build_commands(key: &[u8], request: Request, transaction: bool) -> Vec<Co
         }
         _ => unreachable!("it is not asked of a hash"),
     };
-    if !transaction && inner.len() == 1 {
+    if !use_transaction && inner.len() == 1 {
         return inner;
     }
     wrap_in_transaction(inner)

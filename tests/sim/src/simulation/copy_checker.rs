@@ -22,7 +22,7 @@ use super::trace::Trace;
 /// How long the cluster may take to react to a failure: the failure detector's timeout, plus the
 /// delays of one heartbeat and one placement order.
 pub const GRACE: Duration = Duration::from_secs(8);
-/// A replica counts as healthy if it appends an entry within this time of its leader doing so.
+/// A replica counts as healthy if it appends an entry no more than this long after its leader did.
 const PROMPTLY: Duration = Duration::from_millis(100);
 
 /// Verifies that the cluster never drops a replica that it still needs. Clones share the same
@@ -47,8 +47,9 @@ struct State {
 }
 
 impl State {
-    /// Returns the topology to check against, or `None` if the rules changed recently or an
-    /// operator has forced one of the `leaving` nodes to drain.
+    /// Returns the topology to check against. Returns `None` if the replication factor or the set
+    /// of forced drains changed recently, or if an operator has forced one of the `leaving` nodes
+    /// to drain.
     fn in_force(&self, leaving: &NodeSet) -> Option<&Topology> {
         let is_known = self.rules_changed.is_none_or(|at| at.elapsed() > GRACE);
         self.topology
@@ -135,8 +136,8 @@ impl ReplicaCountChecker {
         let topology = state.in_force(&[node].into());
         let Some(topology) = topology.filter(|_| shard != META_GROUP) else { return };
         let Some(group) = topology.replicas(shard) else { return };
-        // An outdated replica may be deleted to make room for a replica of a shard that was split
-        // off from it.
+        // After a split, a node may delete its outdated replica of the parent shard to make room
+        // for a replica of the new shard.
         let makes_way = matches!(topology.shards().sharding(), Sharding::Growing(_))
             && topology.groups_on_node(node).any(|other| other > shard);
         let needed = usize::from(topology.replication_factor().get());

@@ -53,7 +53,7 @@ enum Corruption {
 const CORRUPTIONS: [Corruption; 4] =
     [Corruption::Flipped, Corruption::Zeroed, Corruption::Misplaced, Corruption::Unreadable];
 
-/// Corrupts the disk of a random machine, if the cluster can tolerate losing another one.
+/// Corrupts the disk of a random machine, if the cluster can tolerate losing one more disk.
 pub fn corrupt_disk(cluster: &mut Cluster) {
     let whole = cluster.members.iter().copied().filter(|id| !cluster.corrupt.contains_key(id));
     let whole: Vec<MachineId> = whole.collect();
@@ -61,8 +61,8 @@ pub fn corrupt_disk(cluster: &mut Cluster) {
     if cluster.members.len() - whole.len() >= spared {
         return;
     }
-    // Skip while placement is unfinished, because a lost node's replacement may lack entries that
-    // only the victim has.
+    // Do not corrupt a disk while replicas are still being placed. A node that replaces a lost one
+    // may not have caught up, so the corrupted disk could hold the only copy of some entries.
     if cluster.is_node_loss_detection_enabled() && cluster.placement_mismatch().is_some() {
         return;
     }
@@ -188,8 +188,9 @@ pub fn find_in_segments(disk: &SimDisk, bytes: &[u8]) -> Vec<(PathBuf, u64)> {
     places
 }
 
-/// Checks for false alarms. A replica may be outvoted only if a value was forged, and digests may
-/// differ only if a disk was damaged.
+/// Checks that no node has reported corruption that the simulation did not inject. A replica may be
+/// found to disagree with the majority only if a value was forged, and replica digests may differ
+/// only if a disk was damaged.
 pub fn check_no_spurious_corruption(cluster: &Cluster) -> Result<(), String> {
     for (id, machine) in &cluster.machines {
         let Some(member) = machine.process().and_then(|it| it.running.server.node()?.member())

@@ -25,9 +25,8 @@ use super::client_protocol::{Command, RequestFailure, command};
 use super::history::Call;
 use super::machine::MAX_SKEW;
 
-/// How early a key may expire, in milliseconds. This allows for normal clock skew, plus the up to
-/// 1.2 seconds by which a new leader may advance its clock to match the time recorded in the
-/// shard's log.
+/// How early a key may expire, in milliseconds. Besides normal clock skew, this allows for a new
+/// leader advancing its clock by up to 1.2 seconds to match the time recorded in the shard's log.
 const MAX_EARLY_EXPIRY_MILLIS: u64 = 1_200 + MAX_SKEW;
 /// How long a key may outlive its expiry time, in microseconds. A newly elected or stalled leader
 /// cannot expire keys until it has recorded the current time in the shard's log.
@@ -74,8 +73,8 @@ impl TimeToLive {
 
 /// Builds the transaction for a request on an expiring key. Its last command reads the key's expiry
 /// time.
-pub fn build_commands(key: &[u8], request: Request, terms: TimeToLive) -> Vec<Command> {
-    let (option, name, amount): (&[u8], &[u8], u64) = match terms {
+pub fn build_commands(key: &[u8], request: Request, ttl: TimeToLive) -> Vec<Command> {
+    let (option, name, amount): (&[u8], &[u8], u64) = match ttl {
         TimeToLive::Milliseconds(amount) => (b"PX", b"PEXPIRE", amount),
         TimeToLive::Seconds(amount) => (b"EX", b"EXPIRE", amount),
         TimeToLive::Forever => (b"", b"", 0),
@@ -89,7 +88,7 @@ pub fn build_commands(key: &[u8], request: Request, terms: TimeToLive) -> Vec<Co
         Request::Set(value) => vec![set(value, &[option, amount.as_bytes()])],
         Request::Claim(value) => vec![set(value, &[b"NX", option, amount.as_bytes()])],
         Request::Replace(value) => {
-            let renewed: &[&[u8]] = match terms {
+            let renewed: &[&[u8]] = match ttl {
                 TimeToLive::Forever => &[b"PERSIST", key],
                 _ => &[name, key, amount.as_bytes()],
             };
@@ -245,9 +244,9 @@ struct Shown {
 }
 
 impl WallClockHistory {
-    /// Records that the wall clock shows `time` from simulation time `since` onwards.
-    pub fn record(&mut self, since: u64, time: u64) {
-        self.0.push(Shown { since, time });
+    /// Records that the wall clock shows `wall_time` from simulation time `since` onwards.
+    pub fn record(&mut self, since: u64, wall_time: u64) {
+        self.0.push(Shown { since, time: wall_time });
     }
 
     /// Returns the most recently recorded wall-clock time, in Unix milliseconds.
@@ -255,7 +254,7 @@ impl WallClockHistory {
         self.0.last().map_or(0, |last| last.time)
     }
 
-    /// Returns the latest timestamp that any node may currently consider to be the present.
+    /// Returns an upper bound on the current time according to any node.
     pub fn latest_possible_time(&self) -> UnixMillis {
         UnixMillis(self.latest() + MAX_EARLY_EXPIRY_MILLIS)
     }
@@ -267,8 +266,8 @@ impl WallClockHistory {
         self.0.get(place).map(|shown| shown.since)
     }
 
-    /// Returns the simulation time from which every leader must consider the given timestamp to
-    /// have passed.
+    /// Returns the simulation time by which every leader must treat the timestamp `moment` as being
+    /// in the past.
     fn latest_expiry(&self, moment: u64) -> Option<u64> {
         let place = self.0.partition_point(|shown| shown.time < moment);
         self.0.get(place).map(|shown| shown.since + GRACE)

@@ -1,9 +1,9 @@
-//! Checks the guarantee of the cluster status: while it is `ok`, any single node can fail and
-//! writes resume within 5 seconds.
+//! Checks that a cluster whose status is `ok` resumes writes within 5 seconds after any single node
+//! fails.
 //!
 //! Followers are given slow disks or low-bandwidth links while clients write. If the status is
-//! still `ok`, a node is then crashed. Otherwise the node is shut down gracefully, which gives the
-//! same guarantee.
+//! still `ok`, a node is then crashed. Otherwise the node is shut down gracefully, and writes must
+//! resume just as quickly.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,12 +24,14 @@ use super::world::ClusterSimulation;
 const SLOW_FOR: Duration = Duration::from_secs(6);
 const MAX_FAILOVER_TIME: Duration = Duration::from_secs(5);
 /// Time limit for a graceful shutdown. It is generous because slow followers must catch up while
-/// clients keep writing, but stays below the five minutes after which a node stops regardless.
+/// clients keep writing, but stays below the five minutes after which a node stops even if they
+/// have not caught up.
 const STOP_TIMEOUT: Duration = Duration::from_secs(280);
 const EFFECT_TIME: Duration = Duration::from_millis(30);
-/// The time that a slow follower takes to apply each record when clients use collections. One
-/// collection command writes up to about 64 records, so with the usual [`EFFECT_TIME`], three
-/// commands would exceed the failover limit even without a failure.
+/// The time that a slow follower takes to apply each record when clients use collections. It is
+/// shorter than the usual [`EFFECT_TIME`] because one collection command writes up to about 64
+/// records. At the usual speed, applying just three such commands would exceed the failover limit
+/// even without a failure.
 const COLLECTION_EFFECT_TIME: Duration = Duration::from_millis(8);
 const NARROW: LinkFault = LinkFault::Narrow(8_000);
 

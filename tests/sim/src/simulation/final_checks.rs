@@ -81,8 +81,8 @@ impl ClusterSimulation {
             tokio::time::sleep(CLOCK_NOTICE_TIME).await;
             match self.final_check_client().find_unexpired_value().await? {
                 None => return Ok(()),
-                // The key was written after the clocks advanced, by an abandoned request that had
-                // been waiting for a leadership transfer.
+                // An abandoned request wrote this key after the clocks were advanced. The request
+                // had been delayed by a leadership transfer.
                 Some((_, Some(Deadline::At(until)))) if until > shown => latest = until,
                 Some((value, until)) => {
                     return Err(format!(
@@ -151,8 +151,8 @@ async fn poll(
 pub(super) async fn check_replicas_agree(cluster: &Cluster) -> Result<(), String> {
     poll(cluster, TICK, lagging).await?;
     let mut all: BTreeMap<ShardId, (MachineId, Records)> = BTreeMap::new();
-    // A failover or restart moves a node's time forward, and the simulated clocks may not have
-    // advanced since then.
+    // Take each node's own time into account, because it may be ahead of the simulated clocks. A
+    // failover or restart moves a node's time forward, and the clocks may not have caught up yet.
     let mut horizon = cluster.clocks.latest_possible_time();
     let farthest = aryavarth::UnixMillis(horizon.0 + 1_000);
     for machine in cluster.machines.values() {
@@ -187,8 +187,8 @@ pub(super) async fn check_replicas_agree(cluster: &Cluster) -> Result<(), String
     Ok(())
 }
 
-/// Describes a replica that has not applied every committed entry, or a dropped replica that left
-/// records behind, if there is one.
+/// Looks for a replica that has not applied every committed entry, or for records left behind by a
+/// dropped replica. Returns a description of the first such problem, if any.
 fn lagging(cluster: &Cluster) -> Result<Option<String>, String> {
     for shard in cluster.raft_groups() {
         let chosen = cluster.environment.raft_checker.committed_count(shard);
@@ -212,7 +212,8 @@ fn lagging(cluster: &Cluster) -> Result<Option<String>, String> {
     Ok(None)
 }
 
-/// Describes an element of a deleted collection that some machine still stores, if there is one.
+/// Looks on every machine for an element that belongs to a deleted collection, and returns a
+/// description of the first one found.
 fn element_without_root(cluster: &Cluster) -> Result<Option<String>, String> {
     for machine in cluster.machines.values() {
         if let Some(element) = machine.find_orphaned_element()? {

@@ -30,8 +30,8 @@ impl FinalCheckClient<'_> {
     fn connect_to_leader(&self, shard: ShardId) -> Option<Connection> {
         let carrier = self.cluster.owning_shard(shard);
         // Also try the shards that the topology does not list yet. A new shard starts serving
-        // before it is listed, and if the response to the split is lost, the topology stays stale
-        // until that request times out.
+        // before it is listed. If the response to the split request is lost, the topology stays
+        // stale until that request times out.
         let mut candidates = (carrier.0..=shard.0).rev().map(ShardId);
         let leader = candidates.find_map(|candidate| {
             self.cluster.machines.values().find(|machine| machine.leads_any_shard(&[candidate]))

@@ -140,8 +140,8 @@ impl Settings {
             *random.pick(&[OnCorruption::Stop, OnCorruption::Stop, OnCorruption::Replace]);
         Settings {
             log_keep: *random.pick(&[10, 100, 10_000]),
-            // A node can only replace itself after detecting corruption, so that mode always
-            // enables scrubbing.
+            // Always enable scrubbing with `OnCorruption::Replace`, because a node can replace
+            // itself only after it has detected the corruption.
             scrub_period: *random.pick(match on_damage {
                 OnCorruption::Stop => &[0, 1, 4],
                 OnCorruption::Replace => &[1, 1, 4],
@@ -191,8 +191,8 @@ impl Settings {
 pub struct Machine {
     /// The ID of this machine, which stays the same across restarts.
     pub id: MachineId,
-    /// The newest cluster version supported by the release that the machine will run at its next
-    /// startup.
+    /// The release that the machine will run at its next startup, identified by the newest cluster
+    /// version that it supports.
     pub release: ClusterVersion,
     /// The timeouts that the node will use at its next startup.
     pub timing: Timing,
@@ -201,8 +201,8 @@ pub struct Machine {
     environment: Environment,
     random: Random,
     disk: SimDisk,
-    /// The clock reading when the machine last stopped, and the clock rate in millionths of real
-    /// time.
+    /// The reading of the machine's clock when the machine last stopped, and the speed of that
+    /// clock, where 1,000,000 means real time.
     clock: (Duration, u32),
     pace: LatencyRanges,
     life: MachineState,
@@ -322,24 +322,27 @@ impl Machine {
         shards.iter().any(|shard| self.raft_group(*shard).is_some_and(|group| group.is_leader()))
     }
 
-    /// Returns the machine's records that are still unexpired at time `by`, grouped by shard.
+    /// Returns the machine's records that are still unexpired at time `as_of`, grouped by shard.
     ///
     /// # Errors
     /// Fails if the node is not running or the records cannot be read.
-    pub fn unexpired_records(&self, by: UnixMillis) -> Result<BTreeMap<ShardId, Records>, String> {
+    pub fn unexpired_records(
+        &self,
+        as_of: UnixMillis,
+    ) -> Result<BTreeMap<ShardId, Records>, String> {
         let process = self.process().ok_or_else(|| format!("machine {} is down", self.id))?;
         let mut records: BTreeMap<ShardId, Records> = BTreeMap::new();
         let elements = process.store.keyspace(ELEMENTS.name, Keyspace::ordered());
         let elements = elements.map_err(|error| error.to_string())?;
         for entry in process.store.iter().chain(elements.iter()) {
             let entry = entry.map_err(|error| error.to_string())?;
-            if entry.expires_at.is_none_or(|deadline| deadline > by) {
+            if entry.expires_at.is_none_or(|deadline| deadline > as_of) {
                 let shard = process.running.server.shard_for_key(&entry.key).unwrap_or_default();
                 if entry.key == aryavarth_replication::split::snapshot_horizon_key(shard) {
                     continue;
                 }
-                // Convert back to the stored deadline, because its wall-clock form depends on each
-                // node's clock.
+                // Convert the expiry time from wall-clock time back to the expiry clock, as it is
+                // stored. Its wall-clock value depends on each node's own clock.
                 let stored = entry.expires_at.map(|at| process.store.clock().to_expiry_time(at));
                 let value = (entry.value, stored);
                 records.entry(shard).or_default().insert(entry.key, value);
@@ -395,20 +398,20 @@ impl Machine {
     }
 
     /// Sets the rate of the machine's clock in millionths, where 1,000,000 is normal speed.
-    pub fn set_clock_rate(&mut self, rate: u32) {
-        self.clock.1 = rate;
+    pub fn set_clock_rate(&mut self, rate_ppm: u32) {
+        self.clock.1 = rate_ppm;
         if let Some(process) = self.process()
             && process.running.host.is_running()
         {
-            process.running.host.set_clock_rate(rate);
+            process.running.host.set_clock_rate(rate_ppm);
         }
     }
 
     /// Sets the latency of the machine's disk.
-    pub fn set_disk_latency(&mut self, pace: LatencyRanges) {
-        self.pace = pace.clone();
+    pub fn set_disk_latency(&mut self, latencies: LatencyRanges) {
+        self.pace = latencies.clone();
         if let Some(process) = self.process() {
-            process.running.host.set_latencies(pace);
+            process.running.host.set_latencies(latencies);
         }
     }
 

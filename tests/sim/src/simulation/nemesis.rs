@@ -17,8 +17,8 @@ use super::operator::Operator;
 use super::recovery::{RecoveryAction, crash_randomly};
 use super::supervisor::Supervisor;
 
-/// The slowest and fastest clock rates, in millionths. The drift between them is within what leader
-/// leases tolerate.
+/// The slowest and fastest clock rates, in millionths of the correct rate. Leader leases can
+/// tolerate the drift between these two rates.
 const SLOWEST: u64 = 953_000;
 const FASTEST: u64 = 1_047_000;
 
@@ -85,8 +85,8 @@ impl Nemesis {
     /// Makes the network unreliable, and schedules the first fault.
     pub fn begin(cluster: &mut Cluster) -> Nemesis {
         let faults = FAULTS.map(|(fault_kind, weight)| match fault_kind {
-            // Corrupt disks more often if nodes replace themselves, because recovery then needs no
-            // operator.
+            // Inject disk corruption more often if corrupt nodes are replaced automatically,
+            // because the cluster then recovers without an operator.
             FaultKind::CorruptDisk if cluster.replaces_corrupt_nodes() => {
                 (fault_kind, SELF_REPLACING_CORRUPTION_WEIGHT)
             }

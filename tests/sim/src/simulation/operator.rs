@@ -174,11 +174,11 @@ fn nodes_on(topology: &Topology, machine: MachineId) -> impl Iterator<Item = &No
     topology.nodes().filter(move |node| node.peer.to_string() == address)
 }
 
-/// Returns whether the removed node `gone` is only still listed in Raft groups that have no other
-/// node to replace it with.
-pub fn is_awaiting_replacement(topology: &Topology, gone: NodeId) -> bool {
+/// Returns whether `removed_node` is merely waiting for a replacement. This is the case if
+/// none of the Raft groups that still list it has another node available to take its place.
+pub fn is_awaiting_replacement(topology: &Topology, removed_node: NodeId) -> bool {
     let active = topology.nodes_in_state(NodeState::Active);
-    topology.groups_on_node(gone).filter_map(|shard| topology.replicas(shard)).all(|group| {
-        group.running.is_none() && active.iter().all(|node| group.voters.contains(node))
-    })
+    topology.groups_on_node(removed_node).filter_map(|shard| topology.replicas(shard)).all(
+        |group| group.running.is_none() && active.iter().all(|node| group.voters.contains(node)),
+    )
 }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use super::cluster::{Cluster, TICK};
 use super::machine::MachineId;
 
-/// Number of election timeouts after which each shard must be available again.
+/// Time within which every shard must become available again, as a number of election timeouts.
 const ELECTIONS: u32 = 12;
 
 impl Cluster {
@@ -30,8 +30,8 @@ impl Cluster {
             return Some("no node knows the cluster".to_owned());
         };
         let active = topology.nodes_in_state(NodeState::Active);
-        // Removed nodes may remain in a group only as placeholders, while no other node could
-        // replace them.
+        // A removed node may remain in a Raft group as a placeholder, but only as long as no other
+        // node is available to replace it.
         let gone = topology.nodes_in_state(NodeState::Gone);
         let members = self.members.iter().map(|id| (*id, self.machines[id].node_id()));
         let members: Vec<(MachineId, Option<NodeId>)> = members.collect();

@@ -8,7 +8,7 @@
 //! ```
 //!
 //! The items are sized so that a queue starts in the small list encoding and switches to the large
-//! one once it holds two pushes.
+//! one once it holds the items of two pushes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -178,7 +178,8 @@ enum Action {
     Pop,
     /// Pops one item with `BLPOP`, blocking for at most this long.
     AwaitOne(Duration),
-    /// Pops up to one push's worth of items with `BLMPOP`, blocking for at most this long.
+    /// Pops several items with `BLMPOP`, up to the number that one push adds. Blocks for at most
+    /// this long.
     AwaitMany(Duration),
 }
 

@@ -72,9 +72,9 @@ impl Reporter<'_> {
 }
 
 impl RaftChecker {
-    /// Creates a checker for a cluster that can grow to `most` shards.
-    pub fn new(trace: Trace, most: ShardCount) -> RaftChecker {
-        RaftChecker { state: Arc::default(), trace, most, has_ended: Arc::default() }
+    /// Creates a checker for a cluster that can grow to `max_shards` shards.
+    pub fn new(trace: Trace, max_shards: ShardCount) -> RaftChecker {
+        RaftChecker { state: Arc::default(), trace, most: max_shards, has_ended: Arc::default() }
     }
 
     /// Disables all further checks, because a forced recovery violates Raft's guarantees on
@@ -106,11 +106,11 @@ impl RaftChecker {
     }
 
     /// Records that `node` appended an entry to its log.
-    pub fn on_appended(&self, node: NodeId, shard: ShardId, seen: &EntrySummary) {
+    pub fn on_appended(&self, node: NodeId, shard: ShardId, entry: &EntrySummary) {
         self.with(node, shard, |shard, reporter| {
-            reporter.note(format_args!("append {} {:016x}", seen.id, seen.contents));
-            shard.append(node, seen, reporter);
-            shard.check_slots(node, seen, self.most, reporter);
+            reporter.note(format_args!("append {} {:016x}", entry.id, entry.contents));
+            shard.append(node, entry, reporter);
+            shard.check_slots(node, entry, self.most, reporter);
         });
     }
 
@@ -198,11 +198,11 @@ impl RaftChecker {
 
     /// Records that a split created a replica on `node`, and checks that all replicas of the new
     /// shard start with the same configuration.
-    pub fn on_replica_created_by_split(&self, node: NodeId, shard: ShardId, bytes: &[u8]) {
+    pub fn on_replica_created_by_split(&self, node: NodeId, shard: ShardId, encoded_config: &[u8]) {
         self.with(node, shard, |shard, reporter| {
             let first = CommittedEntry {
                 term: Term(0),
-                contents: hash_config(bytes).value(),
+                contents: hash_config(encoded_config).value(),
                 committed_in: None,
             };
             match shard.chosen.first() {
@@ -214,7 +214,7 @@ impl RaftChecker {
             if replica.live.base.is_none() {
                 reporter.note(format_args!("born {:016x}", first.contents));
                 replica.live.base = Some(EntryId { term: Term(0), index: EntryIndex(0) });
-                replica.base_voters = read_voters(bytes);
+                replica.base_voters = read_voters(encoded_config);
                 replica.acted = 1;
                 replica.mark_changed(0);
             }
@@ -225,8 +225,8 @@ impl RaftChecker {
     pub fn on_replica_removed(&self, node: NodeId, shard: ShardId) {
         self.with(node, shard, |shard, reporter| {
             reporter.note(format_args!("forgot"));
-            // Discard the log, whose entries other replicas must hold by now, but keep the votes it
-            // cast, which remain binding.
+            // Discard the replica's log, because other replicas must hold its entries by now. Keep
+            // the votes that the replica cast, because they remain binding.
             let replica = shard.replicas.entry(node).or_default();
             replica.live = LogView::default();
             replica.base_voters = None;

@@ -22,8 +22,8 @@ use super::world::ClusterSimulation;
 const ITEMS: usize = 40;
 const VALUE_LENGTH: usize = 200;
 const ITEMS_OF_BLOCK: usize = 3;
-/// Maximum number of bytes before the middle of a value at which a bit is flipped. The range is
-/// large enough to also hit the record's key, its header, or the preceding record.
+/// Bits are flipped at most this many bytes before the middle of a value. That distance is large
+/// enough to also reach the record's key, its header, or the preceding record.
 const REACH: u64 = 200;
 const EFFECT_TIME: Duration = Duration::from_millis(30);
 const NARROW: LinkFault = LinkFault::Narrow(50_000);
@@ -70,8 +70,8 @@ impl ClusterSimulation {
             "{{{}}}repaired",
             hash_tag_for_shard(self.cluster.environment.sharding.max_shards(), shard)
         );
-        // The second write proves that the first was synced, so recovery cannot mistake corruption
-        // in it for a torn tail.
+        // Push the items in two writes. The second proves that the first was synced, so recovery
+        // cannot mistake corruption in the first write for a torn tail.
         for items in [0..ITEMS - 1, ITEMS - 1..ITEMS] {
             let words = ["RPUSH".to_owned(), key.clone()].into_iter().chain(items.map(value));
             self.final_check_client()

@@ -48,8 +48,8 @@ impl fmt::Display for PhaseStats {
 }
 
 impl ClusterSimulation {
-    pub fn for_large_cluster(seed: u64, events: TraceMode) -> ClusterSimulation {
-        let mut world = ClusterSimulation::new(seed, events);
+    pub fn for_large_cluster(seed: u64, trace_mode: TraceMode) -> ClusterSimulation {
+        let mut world = ClusterSimulation::new(seed, trace_mode);
         let cluster = &mut world.cluster;
         let lost_after = LOST_AFTER.as_millis() as u64;
         let settings = Settings {
@@ -59,7 +59,7 @@ impl ClusterSimulation {
             ..Settings::without_background_work()
         };
         let random = cluster.random.fork();
-        cluster.environment = Environment::new(events, random, Sharding::DEFAULT, settings);
+        cluster.environment = Environment::new(trace_mode, random, Sharding::DEFAULT, settings);
         cluster.environment.timing = Timing::default();
         cluster.trace = cluster.environment.trace.clone();
         cluster.shards = Sharding::DEFAULT.max_shards().shards().collect();

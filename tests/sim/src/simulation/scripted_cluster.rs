@@ -140,11 +140,16 @@ impl ScriptedCluster {
         self.environment.faulty_network.set_faults(faults);
     }
 
-    /// Calls `look` with the machine's server, or returns `None` if the server is not running.
-    pub fn inspect<T>(&self, id: MachineId, look: impl FnOnce(&SimServer) -> T) -> Option<T> {
+    /// Calls `inspect_server` with the machine's server, or returns `None` if the server is not
+    /// running.
+    pub fn inspect<T>(
+        &self,
+        id: MachineId,
+        inspect_server: impl FnOnce(&SimServer) -> T,
+    ) -> Option<T> {
         let _entered = self.runtime.enter();
         let running = &self.process(id).ok()?.running;
-        Some(running.host.enter(|| look(&running.server)))
+        Some(running.host.enter(|| inspect_server(&running.server)))
     }
 
     /// Starts a machine's node and waits until it is a cluster member. A machine that ran before
@@ -224,9 +229,9 @@ impl ScriptedCluster {
         }
     }
 
-    /// Silently corrupts a node's data, bypassing the Raft log and keeping checksums valid. Each
-    /// value `old` is replaced with `new`, or its key is deleted if `new` is `None`. If no such
-    /// value exists, `old` is inserted as a key.
+    /// Silently corrupts a node's data, bypassing the Raft log and keeping checksums valid. Every
+    /// key whose value is `old` is set to `new`, or deleted if `new` is `None`. If no key has that
+    /// value, a key named `old` is inserted instead.
     pub fn tamper_with_values(
         &self,
         machine: MachineId,
@@ -252,12 +257,12 @@ impl ScriptedCluster {
         places.len()
     }
 
-    /// Sets a machine's wall clock `ahead` milliseconds ahead of the correct time, or behind it if
-    /// the value is negative.
-    pub fn set_clock_skew(&self, machine: MachineId, ahead: i64) {
+    /// Sets a machine's wall clock `skew_millis` milliseconds ahead of the correct time, or behind
+    /// it if the value is negative.
+    pub fn set_clock_skew(&self, machine: MachineId, skew_millis: i64) {
         let right = self.clocks.right.wall_clock().0;
         if let Some(machine) = self.machines.get(&machine) {
-            machine.disk().set_wall_clock(UnixMillis(right.saturating_add_signed(ahead)));
+            machine.disk().set_wall_clock(UnixMillis(right.saturating_add_signed(skew_millis)));
         }
     }
 
@@ -266,16 +271,16 @@ impl ScriptedCluster {
         self.machines[&machine].set_apply_latency(time);
     }
 
-    /// Shuts a node down gracefully, as `SIGTERM` would. `meanwhile` is called repeatedly until the
-    /// shutdown completes and must advance simulated time.
-    pub fn stop_gracefully(&mut self, machine: MachineId, meanwhile: impl Fn(&ScriptedCluster)) {
+    /// Shuts a node down gracefully, as `SIGTERM` would. `advance_time` is called repeatedly until
+    /// the shutdown completes and must advance simulated time.
+    pub fn stop_gracefully(&mut self, machine: MachineId, advance_time: impl Fn(&ScriptedCluster)) {
         let Ok(process) = self.process(machine) else { return };
         let RunningNode { host, server } = process.running.clone();
         let entered = self.runtime.enter();
         let stopping = host.spawn(async move { server.transfer_leaderships().await });
         drop(entered);
         while !stopping.is_finished() {
-            meanwhile(self);
+            advance_time(self);
         }
         self.crash(machine, CrashPlan::KillProcess);
     }
@@ -336,9 +341,9 @@ impl ScriptedCluster {
         Instant::now()
     }
 
-    /// Runs the simulation for `span` and asserts that no guarantee was violated.
-    pub fn wait(&self, span: Duration) {
-        self.runtime.block_on(async { tokio::time::sleep(span).await });
+    /// Runs the simulation for `duration` and asserts that no guarantee was violated.
+    pub fn wait(&self, duration: Duration) {
+        self.runtime.block_on(async { tokio::time::sleep(duration).await });
         assert_eq!(self.first_violation(), None);
     }
 
@@ -352,20 +357,24 @@ impl ScriptedCluster {
     ///
     /// # Errors
     /// Fails if the connection is closed or nothing arrives before the timeout.
-    pub fn receive(&self, from: &SimulatedClientSocket) -> Result<Vec<u8>, NoReplyReason> {
-        match self.runtime.block_on(async { timeout(REPLY_TIMEOUT, from.receive()).await }) {
+    pub fn receive(&self, socket: &SimulatedClientSocket) -> Result<Vec<u8>, NoReplyReason> {
+        match self.runtime.block_on(async { timeout(REPLY_TIMEOUT, socket.receive()).await }) {
             Ok(Some(bytes)) => Ok(bytes),
             Ok(None) => Err(NoReplyReason::Closed),
             Err(_) => Err(NoReplyReason::Silence),
         }
     }
 
-    /// Sends an admin request to the node on machine `of`.
+    /// Sends an admin request to the node on `machine`.
     ///
     /// # Errors
     /// Fails if the node is not running, rejects the request or does not reply in time.
-    pub fn send_admin_request(&self, of: MachineId, request: AdminRequest) -> Result<(), String> {
-        let RunningNode { host, server } = self.process(of)?.running.clone();
+    pub fn send_admin_request(
+        &self,
+        machine: MachineId,
+        request: AdminRequest,
+    ) -> Result<(), String> {
+        let RunningNode { host, server } = self.process(machine)?.running.clone();
         self.runtime.block_on(async {
             let asked = host.spawn(async move { server.request(request).await });
             match timeout(REPLY_TIMEOUT, asked).await {
@@ -376,18 +385,23 @@ impl ScriptedCluster {
         })
     }
 
-    /// Asks a node for a recovery plan, or confirms the plan if `code` is given.
+    /// Asks a node for a recovery plan, or confirms the plan if `confirmation_code` is given.
     ///
     /// # Errors
     /// Fails if the node is not running or rejects the recovery.
-    pub fn recover(&self, of: MachineId, code: Option<String>) -> Result<RecoverySummary, String> {
-        let RunningNode { host, server } = self.process(of)?.running.clone();
+    pub fn recover(
+        &self,
+        machine: MachineId,
+        confirmation_code: Option<String>,
+    ) -> Result<RecoverySummary, String> {
+        let RunningNode { host, server } = self.process(machine)?.running.clone();
         let node = server.node().cloned().ok_or("the node has not started")?;
-        if code.is_some() {
+        if confirmation_code.is_some() {
             self.environment.raft_checker.disable();
         }
-        let asked =
-            async { host.spawn(async move { recover(&node, code.as_deref()).await }).await };
+        let asked = async {
+            host.spawn(async move { recover(&node, confirmation_code.as_deref()).await }).await
+        };
         let outcome = self.runtime.block_on(asked).map_err(|ended| ended.to_string())?;
         outcome.map_err(|refusal| refusal.to_string())
     }
@@ -448,8 +462,9 @@ impl ScriptedCluster {
         self.process(machine).ok()?.running.server.shutdown_reason().map(ToString::to_string)
     }
 
-    /// Panics if a process that is about to be discarded exited without the test noticing. An exit
-    /// after a disk failure is accepted, because the test injected that failure.
+    /// Called before a machine's process is discarded. Panics if the process has exited without the
+    /// test noticing. An exit after a disk failure is accepted, because the test injected that
+    /// failure.
     fn assert_no_unexpected_exit(&self, machine: MachineId) {
         let is_known = self.known_ends.lock().remove(&machine)
             || self.disk(machine).is_some_and(SimDisk::is_crashed);

@@ -19,8 +19,8 @@ use super::world::ClusterSimulation;
 const COPY_TIME: Duration = Duration::from_secs(5);
 
 impl ClusterSimulation {
-    /// Crashes one machine while another is being replaced. On return, the crashed machine is still
-    /// off and the replacement has not been awaited.
+    /// Crashes one machine while another is being replaced. Returns without restarting the crashed
+    /// machine or waiting for the replacement to finish.
     pub(super) async fn fail_during_replacement(&mut self) -> Result<(), String> {
         self.operator.await_replacements(&mut self.cluster, &mut self.supervisor).await?;
         self.supervisor

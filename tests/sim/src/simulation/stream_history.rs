@@ -114,9 +114,9 @@ impl StreamHistory {
         Ok(())
     }
 
-    /// Records an `XADD` whose reply arrived at time `end`.
-    pub fn add(&mut self, entry: StreamEntry, end: u64) -> Result<(), String> {
-        self.added.insert(entry.0, end);
+    /// Records an `XADD` whose reply arrived at time `replied_at`.
+    pub fn add(&mut self, entry: StreamEntry, replied_at: u64) -> Result<(), String> {
+        self.added.insert(entry.0, replied_at);
         self.observe(entry)
     }
 
@@ -125,9 +125,9 @@ impl StreamHistory {
         self.trimmed = self.trimmed.max(id);
     }
 
-    /// Records an `XTRIM` whose reply arrived at time `end`.
-    pub fn end_trim(&mut self, id: StreamId, end: u64) {
-        self.trims.push((end, id));
+    /// Records an `XTRIM` whose reply arrived at time `replied_at`.
+    pub fn end_trim(&mut self, id: StreamId, replied_at: u64) {
+        self.trims.push((replied_at, id));
     }
 
     /// Records that a consumer received `entries` as new, and checks that none was delivered as new
@@ -143,25 +143,35 @@ impl StreamHistory {
         Ok(())
     }
 
-    /// Records that a request started at `begun` returned `entries` as pending, and checks that
-    /// none had already been acknowledged.
-    pub fn record_redelivery(&mut self, entries: &[StreamEntry], begun: u64) -> Result<(), String> {
+    /// Records that a request started at `started_at` returned `entries` as pending, and checks
+    /// that none had already been acknowledged.
+    pub fn record_redelivery(
+        &mut self,
+        entries: &[StreamEntry],
+        started_at: u64,
+    ) -> Result<(), String> {
         for entry in entries {
             self.observe(*entry)?;
             self.received.insert(entry.0);
-            if self.acknowledged(entry.0).is_some_and(|done| done < begun) {
+            if self.acknowledged(entry.0).is_some_and(|done| done < started_at) {
                 return Err(format!("entry {entry:?} is pending after it was acknowledged"));
             }
         }
         Ok(())
     }
 
-    /// Records the reply to an `XACK`. `pending` is true if the reply was 1 and false if it was 0.
-    pub fn acknowledge(&mut self, id: StreamId, pending: bool, end: u64) -> Result<(), String> {
+    /// Records the reply to an `XACK`. `was_pending` is true if the reply was 1 and false if it was
+    /// 0.
+    pub fn acknowledge(
+        &mut self,
+        id: StreamId,
+        was_pending: bool,
+        end_time: u64,
+    ) -> Result<(), String> {
         let known = self.acknowledgments.entry(id).or_default();
-        if !pending {
+        if !was_pending {
             known.has_refused = true;
-        } else if known.done.replace(end).is_some() {
+        } else if known.done.replace(end_time).is_some() {
             return Err(format!("the entry {id:?} was acknowledged twice"));
         }
         Ok(())
@@ -172,12 +182,13 @@ impl StreamHistory {
         self.acknowledgments.entry(id).or_default().has_unanswered = true;
     }
 
-    /// Checks the stream's length and entries, as read by a transaction that started at `begun`.
+    /// Checks the stream's length and entries, as read by a transaction that started at
+    /// `started_at`.
     pub fn check_content(
         &mut self,
         length: i64,
         entries: &[StreamEntry],
-        begun: u64,
+        started_at: u64,
     ) -> Result<(), String> {
         if usize::try_from(length) != Ok(entries.len()) {
             return Err(format!("the length is {length}, with {} entries", entries.len()));
@@ -187,11 +198,11 @@ impl StreamHistory {
         }
         entries.iter().try_for_each(|entry| self.observe(*entry))?;
         let found: BTreeSet<StreamId> = entries.iter().map(|(id, _)| *id).collect();
-        let mut kept = self.added.range(self.trimmed..).filter(|(_, end)| **end < begun);
+        let mut kept = self.added.range(self.trimmed..).filter(|(_, end)| **end < started_at);
         if let Some((id, _)) = kept.find(|(id, _)| !found.contains(*id)) {
             return Err(format!("the entry {id:?} is lost"));
         }
-        let trims = self.trims.iter().filter(|(end, _)| *end < begun);
+        let trims = self.trims.iter().filter(|(end, _)| *end < started_at);
         let first_kept = trims.map(|(_, id)| *id).max().unwrap_or_default();
         match found.first().filter(|first| **first < first_kept) {
             Some(first) => Err(format!("the entry {first:?} remains after it was trimmed")),

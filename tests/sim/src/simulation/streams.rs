@@ -20,7 +20,8 @@ use super::stream_history::{StreamEntry, StreamHistories, StreamHistory, StreamI
 /// Length of the padding in each entry, in bytes. Seven entries are enough to make the stream a
 /// large collection.
 const TEXT_LENGTH: usize = 600;
-/// Number of requests per thousand that may target an entry that was already acknowledged.
+/// The probability, in thousandths, that a request is allowed to choose an entry that has already
+/// been acknowledged.
 const REPEATED: u64 = 100;
 /// The error that `XADD` returns if another client has already added a higher ID.
 const NOT_HIGHER: &str = "ERR The ID specified in XADD is equal or smaller";
@@ -153,7 +154,7 @@ impl Action {
                     let entries = decode_entries(entries).ok_or_else(wrong)?;
                     stream.check_content(*length, &entries, begun)?;
                 }
-                // A corrupt disk may prevent reads.
+                // Tolerate transient errors, because disk corruption may make the reads fail.
                 [Reply::Error(text), _] | [_, Reply::Error(text)]
                     if classify_error(text) == RequestFailure::NotNow => {}
                 _ => return Err(wrong()),

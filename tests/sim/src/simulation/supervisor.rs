@@ -153,8 +153,8 @@ impl Supervisor {
         }
     }
 
-    pub fn schedule_recovery(&mut self, span: Duration, recovery: RecoveryAction) {
-        self.recoveries.push((Instant::now() + span, recovery));
+    pub fn schedule_recovery(&mut self, delay: Duration, recovery: RecoveryAction) {
+        self.recoveries.push((Instant::now() + delay, recovery));
     }
 
     /// Applies, in chronological order, the recoveries that are due by `until`, or all of them if
@@ -168,7 +168,8 @@ impl Supervisor {
         }
     }
 
-    /// Applies due recoveries, and handles nodes that have started, stopped, or cannot join.
+    /// Performs the recovery actions that are due, and handles nodes that have started, have
+    /// stopped, or cannot join.
     pub async fn supervise(&mut self, cluster: &mut Cluster) {
         self.apply_due_recoveries(cluster, Some(Instant::now())).await;
         for id in cluster.machines.keys().copied().collect::<Vec<_>>() {
@@ -187,8 +188,8 @@ impl Supervisor {
         }
         self.retry_stalled_joins(cluster).await;
         self.recycle_removed_nodes(cluster).await;
-        // A corrupt machine that rejoined under a new node ID counts as intact once the placement
-        // has converged.
+        // A machine whose disk was corrupted may have rejoined under a new node ID. Stop treating
+        // it as corrupt once replica placement has converged.
         let locations = &cluster.environment.node_locations;
         let is_same = |id: &MachineId, node: &NodeId| locations.latest_node_id(*id) == Some(*node);
         if cluster.corrupt.iter().any(|(id, node)| !is_same(id, node))
@@ -198,8 +199,9 @@ impl Supervisor {
         }
     }
 
-    /// Schedules a restart of a node that stopped or failed to start because of corruption. This
-    /// only helps if nodes replace themselves.
+    /// Schedules a restart of a node that stopped or failed to start because of corruption. Does
+    /// nothing unless corrupt nodes are replaced automatically, since a restart would not help
+    /// otherwise.
     fn start_again(&mut self, cluster: &mut Cluster, id: MachineId) {
         if cluster.replaces_corrupt_nodes() {
             self.start_soon(cluster, id);
@@ -261,8 +263,8 @@ impl Supervisor {
         }
     }
 
-    /// Wipes the machines of removed nodes and adds them back as new nodes, if their Raft groups
-    /// have no other node to replace them with.
+    /// Wipes the machine of a removed node and adds it back as a new node. This is done only if no
+    /// other node can replace the removed one in its Raft groups.
     async fn recycle_removed_nodes(&mut self, cluster: &mut Cluster) {
         if !cluster.is_node_loss_detection_enabled() {
             return;

@@ -61,10 +61,10 @@ impl fmt::Write for FnvHasher {
 
 impl Trace {
     /// Creates an empty trace whose timestamps are relative to the current time.
-    pub fn new(events: TraceMode) -> Trace {
+    pub fn new(mode: TraceMode) -> Trace {
         let begun = Instant::now();
         let hash = FnvHasher::default();
-        Trace(Arc::new(Mutex::new(State { events, begun, count: 0, hash, violation: None })))
+        Trace(Arc::new(Mutex::new(State { events: mode, begun, count: 0, hash, violation: None })))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -89,11 +89,11 @@ impl Trace {
     }
 
     /// Records a violated guarantee. Only the first violation is reported as the result of the run.
-    pub fn record_violation(&self, what: fmt::Arguments<'_>) {
-        self.record(format_args!("VIOLATION {what}"));
+    pub fn record_violation(&self, description: fmt::Arguments<'_>) {
+        self.record(format_args!("VIOLATION {description}"));
         let mut state = self.state();
         let at = state.begun.elapsed().as_millis();
-        state.violation.get_or_insert_with(|| format!("at {at} ms: {what}"));
+        state.violation.get_or_insert_with(|| format!("at {at} ms: {description}"));
     }
 
     /// Returns the first recorded violation, if any.

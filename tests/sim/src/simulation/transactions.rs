@@ -192,7 +192,8 @@ async fn send(
         Form::Script => vec![script(steps)],
         _ => wrap_in_transaction(steps[replies.len()..].iter().map(words).collect()),
     };
-    // `Request::Remove` stands for any write here: without a reply, its outcome is unknown.
+    // `Request::Remove` is only a placeholder that marks the request as a write, so that its
+    // outcome counts as unknown if no reply arrives.
     match connection.send_pipeline(Request::Remove, &commands).await? {
         Reply::Array(more) => replies.extend(more),
         Reply::Null if !replies.is_empty() => return Err(RequestFailure::NotNow),
@@ -235,8 +236,8 @@ fn fill(steps: &mut [Step], replies: &[Reply]) -> Result<(), RequestFailure> {
             (Step::Read(_, values), Reply::Array(items)) => {
                 *values = items.iter().map(number).collect::<Option<_>>().ok_or_else(wrong)?;
             }
-            // An error reply indicates a corrupt record. The checker will detect it if the
-            // transaction wrote anything nonetheless.
+            // An error reply indicates a corrupt record, in which case the transaction must not
+            // have written anything. The checker detects any write that took effect anyway.
             (_, Reply::Error(text)) => return Err(classify_error(text)),
             _ => return Err(wrong()),
         }

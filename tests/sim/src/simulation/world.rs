@@ -34,7 +34,8 @@ pub struct ClusterSimulation {
     pub(super) transactions: TransactionHistory,
     /// Whether the run ends with a failover test in which followers are slow.
     checks_failover: bool,
-    /// Whether the run ends with a long node outage during a replacement.
+    /// Whether the run ends with a test in which a node is down for a long time while a node
+    /// replacement is in progress.
     has_second_fault: bool,
     /// Whether the run ends by corrupting all replicas of a shard and checking that they are
     /// repaired.
@@ -44,8 +45,8 @@ pub struct ClusterSimulation {
 }
 
 impl ClusterSimulation {
-    pub fn new(seed: u64, events: TraceMode) -> ClusterSimulation {
-        let cluster = Cluster::new(seed, events);
+    pub fn new(seed: u64, trace_mode: TraceMode) -> ClusterSimulation {
+        let cluster = Cluster::new(seed, trace_mode);
         ClusterSimulation {
             operator: Operator::new(&cluster),
             cluster,

@@ -156,7 +156,8 @@ fn each_node_and_direction(mode: Mode, fault: LinkFault, bound_in_seconds: u32) 
             );
             scene.disturb(fault, |from, to| sent && from == victim || received && to == victim);
             scene.assert_answers(bound_in_seconds);
-            // Large entries travel only from the leader to its followers.
+            // Large entries travel only from the leader to its followers, so a fault that affects
+            // only large messages matters only in that direction.
             if matches!(fault, LinkFault::Cut) || if leads { sent } else { received } {
                 scene.assert_writes(&scene.others(victim));
                 scene.assert_status(&scene.others(victim), ClusterCondition::AtRisk);

@@ -4,9 +4,9 @@ use aryavarth::planted::{PlantedBug, inject_bug};
 
 use super::recovery::{assert_reply, run_script_lines, start_with_keys, wait_for_topology};
 
-/// Suspends a leader, changes a key through its successor, and returns what the old leader replies
-/// for that key once it resumes. The old leader stays partitioned, because any message from the new
-/// term would also end its lease.
+/// Suspends the leader, changes a key through the new leader, and returns the old leader's reply
+/// for that key once it resumes. The old leader stays partitioned, because a message from the new
+/// term would end its lease regardless of the suspension.
 fn read_after_suspension() -> String {
     let mut session = start_with_keys("!shards 1");
     run_script_lines(&mut session, "!start 2 3");

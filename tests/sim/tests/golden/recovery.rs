@@ -22,10 +22,10 @@ pub fn run_script_lines(session: &mut Session, lines: &str) {
 }
 
 #[track_caller]
-pub fn wait_for_topology(session: &mut Session, holds: impl Fn(&str) -> bool) {
+pub fn wait_for_topology(session: &mut Session, predicate: impl Fn(&str) -> bool) {
     let has_come = (0..500).any(|_| {
         run_script_lines(session, "!sleep 250ms");
-        holds(&session.perform("!table"))
+        predicate(&session.perform("!table"))
     });
     assert!(has_come, "{}", session.perform("!table"));
 }
@@ -69,7 +69,8 @@ fn crash_at_disk_calls(step: usize) {
         run_script_lines(&mut session, "!start 2 3; !sleep 5000ms; !crash 1; !crash 2; @3");
         assert!(session.perform("!recover").contains("continues on node 3"));
         let disk = session.cluster().disk(MachineId(3)).unwrap().clone();
-        // Assuming that an idle node makes no disk calls, the next ones belong to the recovery.
+        // An idle node is assumed to make no disk calls, so the disk calls that follow are made by
+        // the recovery.
         disk.crash_at(disk.calls() + call);
         session.perform("!confirm");
         let is_interrupted = disk.is_crashed();
@@ -153,8 +154,8 @@ fn a_growing_cluster_is_recovered_under_further_seeds() {
     (2..60).for_each(lose_nodes_of_a_growing_cluster);
 }
 
-/// Loses the leader at various points during a snapshot transfer, and restarts the survivor before
-/// recovering the cluster.
+/// Simulates the loss of the leader at various points during a snapshot transfer. The surviving
+/// node is restarted before the cluster is recovered.
 #[test]
 fn recovery_plan_reports_a_partial_snapshot() {
     let new = "n".repeat(1500);

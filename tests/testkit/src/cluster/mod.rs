@@ -40,8 +40,8 @@ struct TestNode {
 /// the timeout, and the balancer waits for three times the timeout.
 #[derive(Clone, Copy, Debug)]
 pub enum Timeouts {
-    /// The production default, for tests that evaluate this default or tolerate elections at any
-    /// time.
+    /// The default timeout in production, for tests that check this default or that can tolerate an
+    /// election at any time.
     Shipped = 1,
     /// A short timeout, for tests that wait for many timeouts or that run optimised servers.
     Short = 3,
@@ -115,8 +115,8 @@ impl TestCluster {
     }
 
     /// Sets how long a node may be silent before it is declared permanently lost.
-    pub fn with_node_loss_timeout(mut self, lost_after: &'static str) -> TestCluster {
-        self.lost_after = lost_after;
+    pub fn with_node_loss_timeout(mut self, timeout: &'static str) -> TestCluster {
+        self.lost_after = timeout;
         self
     }
 
@@ -202,7 +202,7 @@ impl TestCluster {
 
     /// Builds the command that runs a node with the given data directory, client address and peer
     /// address.
-    pub fn serve_command(&self, store: &Path, client: &str, peer: &str) -> Command {
+    pub fn serve_command(&self, store: &Path, client_address: &str, peer_address: &str) -> Command {
         let mut command = isolated_command(&binary_path("aryavarth"));
         command
             .args(["serve", "--cluster"])
@@ -215,7 +215,7 @@ impl TestCluster {
             .args(self.settings)
             .arg("--dir")
             .arg(store)
-            .args(["--addr", client, "--peer-addr", peer])
+            .args(["--addr", client_address, "--peer-addr", peer_address])
             .env("ARYAVARTH_CLUSTER_SECRET_FILE", self.directory.path().join("secret"))
             .stdout(Stdio::null());
         if let Some(version) = self.cluster_version {
@@ -310,16 +310,16 @@ impl TestCluster {
         self.log_file(node).text()
     }
 
-    /// Returns how many times `what` occurs in a node's log.
-    pub fn count_in_log(&self, node: usize, what: &str) -> usize {
-        self.log(node).matches(what).count()
+    /// Returns how many times `needle` occurs in a node's log.
+    pub fn count_in_log(&self, node: usize, needle: &str) -> usize {
+        self.log(node).matches(needle).count()
     }
 
-    /// Waits until `what` occurs at least `times` times in a node's log.
+    /// Waits until `needle` occurs at least `times` times in a node's log.
     #[track_caller]
-    pub fn await_log(&self, node: usize, what: &str, times: usize) {
-        let found = poll(TIMEOUT, || (self.count_in_log(node, what) >= times).then_some(()));
-        assert!(found.is_some(), "node {node} does not log {what:?}:\n{}", self.log(node));
+    pub fn await_log(&self, node: usize, needle: &str, times: usize) {
+        let found = poll(TIMEOUT, || (self.count_in_log(node, needle) >= times).then_some(()));
+        assert!(found.is_some(), "node {node} does not log {needle:?}:\n{}", self.log(node));
     }
 
     pub fn address(&self, node: usize) -> &str {

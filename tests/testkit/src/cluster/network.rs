@@ -75,15 +75,15 @@ pub struct Network {
 }
 
 impl Network {
-    /// Creates a network with `hosts` machines. Needs root and `ip`.
-    pub fn new(hosts: usize) -> Network {
+    /// Creates a network with `host_count` machines. Needs root and `ip`.
+    pub fn new(host_count: usize) -> Network {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         sweep();
         let number = NEXT.fetch_add(1, Ordering::SeqCst);
         let name = format!("{PREFIX}-{}-{number}", std::process::id());
         let home = File::open("/proc/thread-self/ns/net").unwrap();
         ip(&[], &format!("netns add {name}\n")).unwrap();
-        let network = Network { name, hosts, home, lines: None };
+        let network = Network { name, hosts: host_count, home, lines: None };
         network.build();
         network.client_namespace().enter();
         network

@@ -52,7 +52,8 @@ pub struct LinkProxies {
 /// The state of the proxy for connections from one node to another.
 struct LinkProxy {
     weather: Mutex<LinkCondition>,
-    /// Sequence number of the next chunk, which determines whether a fault affects it.
+    /// Sequence number of the next chunk of data to be forwarded. This number determines whether a
+    /// fault is injected into the chunk.
     pieces: AtomicU64,
     /// Number of bits flipped so far.
     turned: AtomicU64,
@@ -97,13 +98,13 @@ impl LinkProxies {
     }
 
     /// Sets the condition of the link that carries connections from node `from` to node `to`.
-    pub fn set_condition(&self, from: usize, to: usize, weather: LinkCondition) {
-        *self.lines[&(from, to)].weather.lock().unwrap() = weather;
+    pub fn set_condition(&self, from: usize, to: usize, condition: LinkCondition) {
+        *self.lines[&(from, to)].weather.lock().unwrap() = condition;
     }
 
     /// Sets the condition of every link.
-    pub fn set_all_conditions(&self, weather: LinkCondition) {
-        self.lines.values().for_each(|line| *line.weather.lock().unwrap() = weather);
+    pub fn set_all_conditions(&self, condition: LinkCondition) {
+        self.lines.values().for_each(|line| *line.weather.lock().unwrap() = condition);
     }
 
     /// Returns the total number of bits that the proxies have flipped.
@@ -184,8 +185,8 @@ impl LinkProxy {
     }
 }
 
-/// Forwards data in one direction, using one thread to read chunks and another to write each when
-/// it is due.
+/// Forwards data in one direction. One thread reads chunks, and a second thread writes each chunk
+/// at its scheduled delivery time.
 fn carry(from: TcpStream, to: TcpStream, line: &Arc<LinkProxy>, stop: &Arc<AtomicBool>) {
     let (pieces, due) = mpsc::sync_channel::<(Instant, Vec<u8>)>(64);
     let reading = Arc::clone(line);

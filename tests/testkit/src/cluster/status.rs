@@ -34,16 +34,21 @@ impl TestCluster {
         nodes.iter().find(|node| node["myself"] == true).unwrap()["id"].as_u64().unwrap()
     }
 
-    /// Waits until a node's status satisfies `is`. The timeout is extended while the topology keeps
-    /// changing.
-    pub fn await_status(&self, node: usize, what: &str, is: impl Fn(&serde_json::Value) -> bool) {
+    /// Waits until a node's status satisfies `predicate`. The timeout is extended while the
+    /// topology keeps changing.
+    pub fn await_status(
+        &self,
+        node: usize,
+        description: &str,
+        predicate: impl Fn(&serde_json::Value) -> bool,
+    ) {
         let mut first_epoch = None;
         let mut last_epoch = None;
         for _ in 0..MAX_ROUNDS {
             let found = poll(TIMEOUT, || {
                 let asked = Instant::now();
                 let status = self.status(node)?;
-                if is(&status) {
+                if predicate(&status) {
                     return Some(());
                 }
                 last_epoch = status["epoch"].as_u64();
@@ -61,7 +66,7 @@ impl TestCluster {
             }
             first_epoch = last_epoch;
         }
-        panic!("{what}: {:?}\n{}", self.status(node), self.log(node));
+        panic!("{description}: {:?}\n{}", self.status(node), self.log(node));
     }
 
     /// Waits until every running node is active and every shard has a leader and all its replicas.
@@ -126,8 +131,9 @@ impl TestCluster {
     }
 }
 
-/// Returns whether every shard is available, no move is in progress, and each shard has as many of
-/// its replicas as the active nodes can hold.
+/// Returns whether every shard is available and fully replicated, with no move in progress. If
+/// there are too few active nodes for full replication, a shard needs only as many replicas as
+/// those nodes can hold.
 fn has_all_copies(status: &serde_json::Value) -> bool {
     let nodes = status["nodes"].as_array().unwrap().iter();
     let active = nodes.filter(|node| node["state"] == "active").count();

@@ -1,4 +1,4 @@
-//! Runs all scripts of a directory, and compares or updates them.
+//! Runs all golden scripts in a directory, and either checks or updates their expected output.
 
 use std::env;
 use std::fs;

@@ -3,7 +3,8 @@
 //! `<any>` matches any text, `<1..1000>` an integer in that range, and a line `<lines>` any number
 //! of lines.
 
-/// Returns the actual lines, but keeps each expected pattern that still matches.
+/// Returns the lines of `actual`, except that a line that matches its pattern in `expected` is
+/// replaced by that pattern.
 pub fn preserve_matching_patterns(expected: &[&str], actual: &[&str]) -> Vec<String> {
     if matches(expected, actual) {
         return expected.iter().map(|line| (*line).to_owned()).collect();

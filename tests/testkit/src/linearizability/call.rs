@@ -28,11 +28,11 @@ pub enum Answer {
     Value(Option<u64>),
     /// Confirms that the value was set.
     Done,
-    /// The value after an addition.
+    /// The key's new value after an increment.
     Sum(u64),
     /// Whether there was a value to remove.
     Removed(bool),
-    /// Whether the claim succeeded, because the key had no value.
+    /// Whether the key was claimed. A claim succeeds only if the key has no value.
     Claimed(bool),
     /// Whether a value was replaced.
     Replaced(bool),

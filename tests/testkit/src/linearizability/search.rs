@@ -44,7 +44,7 @@ pub struct LinearizationSearch {
 #[derive(Clone)]
 struct PartialOrder {
     at: SearchPosition,
-    /// The indexes of the unanswered calls used so far, in ascending order.
+    /// The indexes of the unanswered calls that this ordering includes so far, in ascending order.
     used: Rc<Vec<usize>>,
 }
 
@@ -79,8 +79,8 @@ impl SearchPosition {
         call < self.first || self.ahead.binary_search(&call).is_ok()
     }
 
-    /// Returns the search position after ordering the answered call `call`, which leaves the key at
-    /// `value`.
+    /// Returns the search position that results from linearizing the answered call `call` next.
+    /// `value` is the key's value after that call.
     fn after(&self, call: usize, value: Option<u64>) -> SearchPosition {
         let mut next = SearchPosition { first: self.first, ahead: self.ahead.clone(), value };
         let place = next.ahead.partition_point(|other| *other < call);
@@ -223,8 +223,8 @@ impl LinearizationSearch {
         places
     }
 
-    /// Describes why the search is stuck, using the first partial order of the last step as an
-    /// example.
+    /// Describes why the search is stuck. `places` holds the partial orders that the last step
+    /// reached, and the first of them is shown as an example.
     fn explain(&self, taken: usize, places: &PartialOrders) -> String {
         let Some((at, ways)) = places.first_key_value() else { return String::new() };
         let (calls, deadline) = self.next(at);

@@ -51,7 +51,7 @@ fn single_copy_histories_are_linearizable() {
             (Remove, Some(Removed(true)), 2, 3),
             (Read, Some(Value(None)), 4, 5),
         ],
-        // Explaining the final reply requires three unanswered calls in a row.
+        // The final reply is possible only if three unanswered calls took effect in a row.
         &[
             (Set(9), Some(Done), 0, 1),
             (Remove, None, 2, 0),
@@ -204,8 +204,9 @@ fn agrees_with_trying_every_order(ask: impl Fn(&mut Rng) -> Request) {
                 let request = ask(&mut random);
                 let begun = random.u64(..12);
                 let answer = any_answer(&mut random, request);
-                // An expiry never gets a reply. A replace operation must always get one here,
-                // because the checker is not exact for unanswered ones.
+                // An `Expire` request never gets a reply. A `Replace` request must always get one
+                // in this test, because the checker's result is not exact for unanswered `Replace`
+                // requests.
                 let is_answered = match request {
                     Expire(_) => false,
                     Replace(_) => true,

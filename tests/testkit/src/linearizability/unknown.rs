@@ -1,4 +1,5 @@
-//! Uses unanswered calls to explain the replies to other calls.
+//! Handles calls that never got a reply. Such a call may still have taken effect, which can explain
+//! the replies to other calls.
 //!
 //! An unanswered call has no end time. In any valid order, it can therefore be postponed until
 //! directly before an answered call that cannot be explained without it, or omitted if there is no
@@ -9,10 +10,11 @@
 //! ```
 //!
 //! Longer sequences are unnecessary, because a set or removal overwrites the effect of everything
-//! before it. An expiry acts as a removal if the key holds its value, and is used in preference to
-//! a real removal, which works anywhere. A set followed by its expiry is used only if neither is
-//! available. An unanswered replacement is treated as a set, so the checker may accept some invalid
-//! histories. Among identical calls, the one that began first is as good as any other.
+//! before it. An expiry acts as a removal only if the key holds the value that expires. It is used
+//! in preference to a real removal, which is saved because it works in any state. A set followed by
+//! its expiry is used only if neither is available. An unanswered replacement is treated as a set,
+//! so the checker may accept some invalid histories. Among identical calls, the one that began
+//! first is as good as any other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -25,7 +27,8 @@ use crate::linearizability::call::Request;
 pub enum Precondition {
     Nothing,
     Something,
-    /// The key must hold this value. For an addition, a missing value also counts as 0.
+    /// The key must hold this value. If the call is an increment, a missing key is treated as
+    /// holding 0.
     Number(u64),
 }
 
@@ -70,8 +73,9 @@ fn with(used: &[usize], number: usize) -> Vec<usize> {
 }
 
 impl UnansweredCalls {
-    /// Groups the unanswered `calls`. `needed` contains the values that answered calls require, and
-    /// `adds` is true if the history contains any addition, answered or not.
+    /// Groups the unanswered `calls`. `needed` contains the values that the key must have held to
+    /// explain the replies to the answered calls. `adds` is true if the history contains any
+    /// increment, answered or not.
     pub fn new(
         mut calls: Vec<(Request, u64)>,
         needed: &BTreeSet<u64>,
@@ -108,8 +112,8 @@ impl UnansweredCalls {
         UnansweredCalls { calls, ..unknown }
     }
 
-    /// Returns the sequences of unused calls that take the key from `value` to a state that
-    /// satisfies `needs`.
+    /// Returns the sequences of unanswered calls that would change the key from `value` to a state
+    /// that satisfies `needs`. Calls that are already in `used` are not considered.
     pub fn candidate_sequences(
         &self,
         value: Option<u64>,
@@ -150,8 +154,8 @@ impl UnansweredCalls {
     }
 }
 
-/// Collects candidate sequences of unanswered calls, each as its resulting value and the set of
-/// calls used.
+/// Collects candidate sequences of unanswered calls. Each sequence is represented by the value that
+/// it produces and the set of calls that it uses.
 struct SequenceSearch<'a> {
     unknown: &'a UnansweredCalls,
     deadline: u64,
@@ -159,8 +163,8 @@ struct SequenceSearch<'a> {
 }
 
 impl SequenceSearch<'_> {
-    /// For each operand in `numbers`, returns a one-call sequence if `calls` still has an unused
-    /// call with that operand.
+    /// Finds one unused call in `calls` for each operand in `numbers` that still has one. Each such
+    /// call is returned as a sequence of its own.
     fn unused(
         &self,
         calls: &BTreeMap<u64, Vec<Open>>,
@@ -173,7 +177,7 @@ impl SequenceSearch<'_> {
         calls.collect()
     }
 
-    /// Returns the sequences that leave the key without a value.
+    /// Returns the sequences of calls after which the key has no value.
     fn emptied(&self, value: Option<u64>, used: &[usize]) -> Vec<Vec<usize>> {
         let UnansweredCalls { sets, removals, expiries, .. } = self.unknown;
         let open = |alike: Option<&Vec<Open>>| first(alike?, used, self.deadline);
@@ -187,7 +191,8 @@ impl SequenceSearch<'_> {
         both.collect()
     }
 
-    /// Collects the sequences that take the key from `value` to `number`.
+    /// Collects the sequences of unanswered calls that would change the key's value from `value` to
+    /// `number`.
     fn reach(&mut self, number: u64, value: Option<u64>, used: &[usize]) {
         let most = self.most_added(used);
         let numbers = number.saturating_sub(most)..=number;
@@ -207,8 +212,8 @@ impl SequenceSearch<'_> {
         }
     }
 
-    /// Collects the combinations of unused additions that sum to `left`, choosing operands in
-    /// ascending order.
+    /// Collects every combination of unused add operations whose amounts sum to `left`. The amounts
+    /// are chosen in ascending order, starting at `least`.
     fn sum(&mut self, from: u64, left: u64, used: &[usize], least: u64) {
         if left == 0 {
             self.found.push((Some(from), used.to_vec()));
@@ -223,7 +228,8 @@ impl SequenceSearch<'_> {
         }
     }
 
-    /// Returns the sum of all unused additions that began by the deadline.
+    /// Returns the most that increments with unknown outcomes could have added. Only those that
+    /// began by the deadline and are not in `used` are counted.
     fn most_added(&self, used: &[usize]) -> u64 {
         let each = self.unknown.adds.iter().map(|(more, alike)| {
             let open = alike.iter().filter(|(begun, number)| {

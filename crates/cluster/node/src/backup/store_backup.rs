@@ -47,15 +47,15 @@ impl ClusterHandle {
     /// blocks the calling thread.
     ///
     /// # Errors
-    /// Returns [`IncompleteCopyError`] if the copy would be incomplete. Anything that has been copied
-    /// must then be discarded.
+    /// Returns [`IncompleteCopyError`] if the copy would be incomplete. Anything that has been
+    /// copied must then be discarded.
     pub fn copy_complete_store<T>(
         &self,
         copy: impl FnOnce() -> T,
     ) -> Result<T, IncompleteCopyError> {
         let before = self.runtime.block_on(self.whole_replicas())?;
-        // Leftover keys of a dropped replica would be resurrected if this copy were imported
-        // together with those of other nodes.
+        // Refuse to copy a store that still has keys of a dropped replica. Those keys would be
+        // resurrected if this copy were imported together with the copies from other nodes.
         if let Some(shard) = self.store.shards_with_leftover_keys().first() {
             return Err(IncompleteCopyError::Leaves(*shard));
         }

@@ -58,7 +58,8 @@ pub enum MembershipPhase {
         former: NodeId,
         /// The incarnation of the old node.
         incarnation: Incarnation,
-        /// What the old node's store contained, in case that node has to continue running.
+        /// What the old node's store contained. This is kept in case the replacement is abandoned
+        /// and the old node has to continue running.
         replicas: StoreContent,
     },
 }
@@ -151,8 +152,9 @@ impl IdentityFile {
         data_dir.replace(FILE, [HEAD, &text].concat().as_bytes())
     }
 
-    /// Returns the identity under which the cluster knows this directory, or `None` before the
-    /// directory has become a member. During a replacement, that is the identity of the old node.
+    /// Returns the identity of the cluster node that owns this data directory, or `None` if the
+    /// node has not become a member yet. While the node is being replaced, this returns its old
+    /// identity.
     pub(crate) fn identity(&self) -> Option<Identity> {
         match self.phase {
             MembershipPhase::Joining | MembershipPhase::Founding { .. } => None,

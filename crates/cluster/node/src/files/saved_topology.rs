@@ -25,7 +25,8 @@ pub(crate) fn write(data_dir: &DataDir, topology: &Topology) {
     }
 }
 
-/// Writes the topology, for a caller that cannot continue without the file.
+/// Saves the topology and returns any error. Use this when the caller cannot continue without the
+/// file.
 pub(crate) fn try_write(data_dir: &DataDir, topology: &Topology) -> Result<(), NodeError> {
     data_dir.replace(FILE, &topology.encode())
 }

@@ -1,8 +1,8 @@
 //! The file `cluster.fork`, which exists while `aryavarth cluster fork` rewrites a directory.
 //!
 //! A fork changes several directories, and cannot do so atomically. The file keeps a node from
-//! starting on a half-rewritten directory. It contains the id of the original cluster, so that the
-//! repeated command recognizes directories that already have the new id.
+//! starting on a half-rewritten directory. It contains the id of the original cluster, so that if
+//! the command is run again, it can recognize the directories that already have the new id.
 
 use aryavarth_topology::ClusterId;
 
@@ -22,7 +22,7 @@ pub(crate) fn mark_fork_started(data_dir: &DataDir, origin: ClusterId) -> Result
     data_dir.replace(FILE, origin.to_string().as_bytes())
 }
 
-/// Removes the mark, so that a node can start on the directory.
+/// Removes the file that marks an unfinished fork, so that a node can start in this directory.
 pub(crate) fn mark_fork_finished(data_dir: &DataDir) -> Result<(), NodeError> {
     data_dir.remove(FILE)
 }

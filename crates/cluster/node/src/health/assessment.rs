@@ -34,7 +34,7 @@ const ELECTION: Timeout = Timeout::from_secs(2);
 const MAX_NAMED: usize = 8;
 
 /// The advice shown for shards that have lost their quorum. Only the operator knows whether the
-/// missing nodes still have their data, so the text allows for either answer.
+/// missing nodes still have their data, so the text covers both cases.
 pub const LOST_MAJORITY_ADVICE: &str = "if too few of the missing nodes still have their data, run \
     `aryavarth cluster recover` on a survivor (docs/recovery.md); otherwise start or reconnect them";
 
@@ -53,7 +53,8 @@ pub(crate) struct HealthObservations<'n> {
     pub led: BTreeMap<ShardId, (NodeId, &'n LeaderReport)>,
     /// Nodes on which a new replica has stopped making progress, with the affected shard.
     pub stalled: BTreeMap<NodeId, ShardId>,
-    /// The peer addresses of processes that claim to be a node, and are not accepted.
+    /// The peer addresses of unaccepted processes, keyed by the ID of the node that each process
+    /// claims to be.
     pub claimants: BTreeMap<NodeId, String>,
 }
 
@@ -163,7 +164,7 @@ impl HealthObservations<'_> {
         let mut problems: Vec<HealthProblem> = self.stalled_nodes().collect();
         problems.extend(self.outage_problems(&outages, &unreachable));
         // List unconfirmed address changes early. They may be the reason why a node is unreachable,
-        // in which case their advice is the most useful.
+        // in which case the advice attached to them is what the operator needs most.
         problems.extend(self.unconfirmed_claims(|node| self.is_unreachable(node)));
         problems.extend(self.node_problems(&copies, &outages, &unreachable));
         problems.extend(self.refused_connection_problems(&unreachable));
@@ -188,20 +189,20 @@ impl HealthObservations<'_> {
             (true, false) => ClusterCondition::AtRisk,
             (true, true) => ClusterCondition::Ok,
         };
-        // The remaining problems, such as a waiting drain, endanger no shard and so do not affect
-        // the overall state.
+        // The remaining problems, such as a node that is waiting to be drained, do not put any
+        // shard at risk. They therefore do not affect the cluster's overall state.
         problems.extend(self.waiting_drains());
         problems.extend(self.unconfirmed_claims(|node| !self.is_unreachable(node)));
         problems.extend(self.credential_warnings());
         let moves = self.topology.groups().filter(|(_, group)| group.running.is_some()).count();
-        // A replicated server moves its data and its member list together, so report them as one
-        // move.
+        // On a replicated server, the data group and the meta group move together, so report them
+        // as one move.
         let moves = self.mode().select_by_mode(moves, moves.min(1));
         let behind = nodes_behind(&copies);
         HealthSummary { state, moves, problems, outages, behind, unreachable }
     }
 
-    /// Returns the cause if the last heartbeat of a node has reported a stall.
+    /// Returns the activity that `node` reported as stalled in its last heartbeat, if any.
     fn stall(&self, node: NodeId) -> Option<Activity> {
         let is_member = self.topology.node(node).is_some_and(|it| it.state != NodeState::Gone);
         self.heartbeats.get(&node)?.stall.filter(|_| is_member)
@@ -222,8 +223,9 @@ impl HealthObservations<'_> {
         })
     }
 
-    /// Returns whether stalls keep a shard from completing writes, although it may have a leader:
-    /// either no majority can sync its log, or no node is fit to lead it.
+    /// Returns whether stalled nodes keep a shard from completing writes, even though the shard may
+    /// have a leader. This is the case if fewer than a majority can sync the log, or if no node is
+    /// fit to be the leader.
     fn is_stopped_by_stalls(&self, copies: &ReplicaSummary) -> bool {
         let voting = copies.live.iter().copied().chain(catching_up(copies));
         let stalls: Vec<Option<Activity>> = voting.map(|node| self.stall(NodeId(node))).collect();
@@ -233,8 +235,8 @@ impl HealthObservations<'_> {
             || stalls.iter().all(Option::is_some)
     }
 
-    /// Reports groups that are holding an election. They count as a risk, because only a leader
-    /// knows whether its followers could take over.
+    /// Reports groups that are holding an election. Such a group is considered at risk, because
+    /// without a leader's report there is no way to tell whether it could survive another failure.
     fn elections(&self) -> Option<HealthProblem> {
         let groups = self.topology.groups().map(|(shard, _)| shard);
         let electing: Vec<ShardId> = groups.filter(|shard| !self.led.contains_key(shard)).collect();
@@ -301,8 +303,8 @@ impl HealthObservations<'_> {
     ) -> Vec<HealthProblem> {
         let mut causes: BTreeMap<(u64, MissingReplicaReason), (usize, Option<u64>)> =
             BTreeMap::new();
-        // The meta group comes last, so that a replicated server reports it only for a node without
-        // another problem.
+        // Iterate in reverse to visit the meta group last. A replicated server then reports a
+        // missing meta group replica only if its node has no other problem.
         for (shard, copies) in copies.iter().rev() {
             let is_shown = self.mode().is_group_visible(*shard);
             for missing in &copies.missing {
@@ -320,8 +322,8 @@ impl HealthObservations<'_> {
             !matches!(reason, MissingReplicaReason::Silent | MissingReplicaReason::Behind)
                 || self.stall(NodeId(*node)).is_none()
         });
-        // Report a full disk even if no replica is missing, because it blocks writes before it
-        // stops replicas.
+        // Report a full disk even if no replica is missing yet. Writes are already being rejected
+        // before the disk is full enough to stop any replica.
         for (node, _) in self
             .heartbeats
             .iter()
@@ -380,8 +382,8 @@ impl HealthObservations<'_> {
                          run `aryavarth cluster recover`"
                             .to_owned()
                     }
-                    // Do not suggest removal during an outage, because data that only the lost
-                    // nodes hold could not be restored.
+                    // Do not suggest removing the node during an outage. Some data may exist only
+                    // on the unreachable nodes, and could not be restored after their removal.
                     [_, ..] => {
                         format!("start it again: {} down because copies are missing", self.mode().select_by_mode("shards are", "the server is"))
                     }
@@ -420,8 +422,8 @@ impl HealthObservations<'_> {
 
     /// Describes a removed node that still has replicas, and the action that resolves this.
     fn removed(&self, node: NodeId, copies: &str) -> (String, String) {
-        // Computing the placement is expensive, so skip it when there are enough nodes that no
-        // removed node keeps its replicas.
+        // A removed node keeps its replicas only if there are too few active nodes to take them
+        // over. Computing the placement is expensive, so do it only in that case.
         let has_few = self.topology.nodes_in_state(NodeState::Active).len() < MAX_VOTERS;
         let wanted = if has_few { desired_placement(self.topology) } else { BTreeMap::new() };
         let keeps =
@@ -477,8 +479,9 @@ impl HealthObservations<'_> {
         draining.intersection(&kept).map(problem).collect()
     }
 
-    /// Reports the processes that claim to be a node from another address. They are kept out of the
-    /// cluster, so they alone do not put it at risk.
+    /// Reports each process that claims a node's identity from an address other than the node's
+    /// registered one. Such processes are not admitted, so they do not by themselves put the
+    /// cluster at risk.
     fn unconfirmed_claims(
         &self,
         include: impl Fn(NodeId) -> bool,
@@ -658,8 +661,8 @@ impl HealthObservations<'_> {
     /// that a rolling restart waits for them.
     fn search_problems(&self) -> impl Iterator<Item = HealthProblem> {
         let reachable = || self.heartbeats.iter().filter(|(node, _)| self.is_reachable(**node));
-        // Report nothing unless some node is ready, because all nodes build the index at the same
-        // time after `FT.CREATE`.
+        // Report nothing if no node is ready. That is normal after `FT.CREATE`, when all nodes
+        // build the new index at the same time.
         let has_ready = reachable().any(|(_, heartbeat)| heartbeat.search.is_ready());
         reachable().filter(move |_| has_ready).filter_map(|(node, heartbeat)| {
             let (state, action) = match heartbeat.search {
@@ -691,7 +694,7 @@ impl HealthObservations<'_> {
         let action = (active < wanted).then(|| {
             let advice = self.more_nodes_advice();
             // Only suggest a lower replication factor if no shard would lose a replica. After a
-            // recovery, an additional node may hold one.
+            // recovery, some shards may have a replica on an additional node.
             let has_as_many =
                 |copies: &ReplicaSummary| copies.live.len() + copies.missing.len() == held;
             match active <= held && copies.values().all(has_as_many) {

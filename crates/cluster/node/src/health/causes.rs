@@ -1,8 +1,9 @@
 //! Explains why nodes are unreachable, and names the command that brings each one back.
 //!
-//! The input is what the reachable nodes have found with their probes (`heartbeat/prober.rs`), and
-//! have reported in their heartbeats. A failed connection has two ends, and neither node can know
-//! which of them is misconfigured. So the texts name the observer as well as the unreachable node.
+//! The explanations are based on the probe results (`heartbeat/prober.rs`) that the reachable nodes
+//! report in their heartbeats. A failed connection has two ends, and neither node can know which of
+//! them is misconfigured. The messages therefore name both the node that sent the probe and the
+//! unreachable node.
 
 use std::collections::BTreeMap;
 
@@ -34,9 +35,9 @@ enum LastResort {
 impl HealthObservations<'_> {
     /// Returns the most informative connection failure that probes have found for each node.
     ///
-    /// Unless a node is unreachable, it is only reported if it is misconfigured or belongs to a
-    /// second cluster. Other failures are either transient or concern a removed node whose address
-    /// has been reused.
+    /// A node is reported only if it is unreachable, is misconfigured, or belongs to a second
+    /// cluster. Other failures are either transient or concern a removed node whose address has
+    /// been reused.
     pub(super) fn connection_diagnoses(&self) -> Vec<ConnectionDiagnosis> {
         let observers = self.heartbeats.iter().filter(|(node, _)| self.is_reachable(**node));
         let mut best: BTreeMap<u64, ConnectionDiagnosis> = BTreeMap::new();
@@ -97,8 +98,9 @@ impl HealthObservations<'_> {
             .collect()
     }
 
-    /// Returns the advice for a lost majority if only misconfigurations have caused it. A recovery
-    /// would then discard acknowledged writes for no reason.
+    /// Returns the advice to give if the majority was lost only because nodes are misconfigured. It
+    /// replaces the usual advice to force a recovery, which would needlessly discard acknowledged
+    /// writes.
     pub(super) fn misconfiguration_advice(
         &self,
         diagnoses: &[ConnectionDiagnosis],
@@ -113,9 +115,9 @@ impl HealthObservations<'_> {
     }
 }
 
-/// Converts a diagnosis into a standalone problem. `name` is the node's display name, including its
-/// address. The advice never suggests removal, because the caller does not know whether the node's
-/// data is needed.
+/// Converts a connection diagnosis into a health problem that is reported by itself. `name` is the
+/// node's display name, including its address. The recommended action is never to remove the node,
+/// because the caller does not know whether its data is still needed.
 pub(crate) fn diagnosis_to_problem(name: &str, diagnosis: &ConnectionDiagnosis) -> HealthProblem {
     HealthProblem {
         what: format!("{name}: {}", describe(diagnosis)),

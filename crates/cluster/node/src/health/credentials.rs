@@ -1,9 +1,9 @@
-//! Reports certificates that expire, and cluster secrets that differ between nodes.
+//! Reports certificates that are about to expire, and cluster secrets that differ between nodes.
 //!
 //! Credentials are checked only when a connection is opened. A cluster whose certificates have
 //! expired, or whose nodes have reloaded different secrets, therefore keeps working until a node
-//! restarts or a connection breaks, and only then loses that node. To show this in advance, each
-//! heartbeat lists the sender's expiring certificates and the fingerprints of its secrets.
+//! restarts or a connection breaks, and only then loses that node. To warn the operator in advance,
+//! each heartbeat lists the sender's expiring certificates and the fingerprints of its secrets.
 //!
 //! A *risk* is a state in which a new connection would fail, and it makes the cluster `at risk`. A
 //! *notice* asks the operator to act, but leaves the cluster `ok`.
@@ -82,14 +82,15 @@ impl HealthObservations<'_> {
         })
     }
 
-    /// Reports the next step of a rotation while any node has several secrets. The old secret may
-    /// be dropped only when every member is known to have the new one, so an unreachable member
-    /// delays that step.
+    /// Reports the next step in rotating the cluster secret, as long as any node has more than one
+    /// secret. The old secret may be dropped only when every member is known to have the new one,
+    /// so an unreachable member delays that step.
     fn secret_rotation(&self) -> Option<HealthProblem> {
         let secrets = self.secrets();
         let (model, new) = secrets.iter().find(|(_, secrets)| secrets.len() > 1)?;
         let has_new = |node: &NodeId| secrets.get(node).is_some_and(|it| it.first() == new.first());
-        // A removed node may still return while no other node has taken over its replicas.
+        // Include removed nodes that still have replicas. Such a node may return until other nodes
+        // have taken those replicas over.
         let members = self.topology.nodes().filter(|node| {
             node.state != NodeState::Gone || self.topology.groups_on_node(node.id).next().is_some()
         });

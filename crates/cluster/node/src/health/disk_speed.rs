@@ -1,8 +1,9 @@
 //! Tracks the sync latency of this node's log in order to detect a slow disk.
 //!
 //! A leadership transfer requires three syncs on the new leader within half a second. On a slow
-//! disk the transfer times out, and the shard accepts no writes until it does. A node therefore
-//! reports a slow disk, so that nodes with faster disks do not transfer leadership to it.
+//! disk the transfer times out, and the shard accepts no writes until that timeout has expired. A
+//! node therefore reports a slow disk, so that nodes with faster disks do not transfer leadership
+//! to it.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,7 +17,8 @@ use tokio::time::Instant;
 const SLOW: Timeout = Timeout::from_millis(150);
 /// Number of recent sync latencies to keep.
 const MAX_SAMPLES: usize = 9;
-/// Minimum number of samples needed to call a disk slow, because fewer could be slow by chance.
+/// Minimum number of samples needed to classify a disk as slow. With fewer samples, the disk could
+/// appear slow by chance.
 const MIN_SAMPLES: usize = 3;
 /// Age after which a sample is ignored. An idle node does not sync, so old samples would otherwise
 /// never be replaced.
@@ -28,12 +30,12 @@ pub(crate) struct SyncLatencyTracker(Mutex<VecDeque<(Instant, Duration)>>);
 
 impl SyncLatencyTracker {
     /// Records the duration of a sync.
-    pub fn record_sync(&self, now: Instant, took: Duration) {
+    pub fn record_sync(&self, now: Instant, elapsed: Duration) {
         let mut syncs = self.0.lock();
         if syncs.len() == MAX_SAMPLES {
             syncs.pop_front();
         }
-        syncs.push_back((now, took));
+        syncs.push_back((now, elapsed));
     }
 
     /// Returns the median latency of recent syncs if the disk is slow, and `None` otherwise.

@@ -42,7 +42,8 @@ pub(crate) struct LocalHealth {
     pub(crate) large_packets: Mutex<LargePacketStatus>,
     /// Why the backup of the shards that this node leads is failing or stale.
     pub(crate) backup_problem: Mutex<Option<String>>,
-    /// Shards that have elected this node during the current build of its search indexes.
+    /// The shards that have elected this node as their leader since it started the current build of
+    /// its search indexes.
     elected_while_building: Mutex<BTreeSet<ShardId>>,
 }
 
@@ -83,8 +84,8 @@ impl LocalHealth {
     }
 
     /// Returns the shards to hand over to a node whose search indexes are ready. Shards that this
-    /// node already led before the build are excluded, because all nodes build a new index
-    /// concurrently and the first to finish must not receive every shard.
+    /// node already led before it started building an index are excluded. All nodes build a new
+    /// index concurrently, so the first node to finish would otherwise receive every shard.
     pub(crate) fn shards_led_while_indexing(&self) -> BTreeSet<ShardId> {
         let mut shards = self.elected_while_building.lock();
         if !shards.is_empty() && self.context.host.search_state().is_ready() {
@@ -156,11 +157,11 @@ impl LocalHealth {
         store.disk_fullness() == DiskFullness::Exhausted || since.elapsed() >= MAX_COMPACTION_WAIT
     }
 
-    /// Returns whether this node leads a group whose other disks are full too.
+    /// Returns whether this node leads a group whose other members also have full disks.
     ///
-    /// Such a leader does not report its own full disk. The replicas use their reserves at slightly
-    /// different times, so leadership would otherwise keep moving between them and disconnect the
-    /// clients that are freeing space.
+    /// Such a leader does not report its own full disk. The replicas start using their reserved
+    /// disk space at slightly different times, so such reports would keep moving leadership between
+    /// them, and each move would disconnect the clients that are freeing space.
     fn leads_full_group(&self) -> bool {
         let is_led = |group: &Group| self.context.shards.get(group.shard()).lease().is_some();
         let groups = self.node.groups();

@@ -39,7 +39,7 @@ pub(crate) enum LargePacketStatus {
     Lost,
 }
 
-/// The task that tests the network of this node after a sign of trouble.
+/// The task that tests this node's network for packet loss whenever a problem is suspected.
 pub(crate) struct PacketLossWatcher {
     lifetime: Arc<ShutdownState>,
     node: Arc<Node>,
@@ -118,8 +118,8 @@ impl PacketLossWatcher {
         members.map(|it| it.node).filter(|node| *node != self.knowledge.id()).collect()
     }
 
-    /// Probes the peers and returns the majority result among those that receive small requests, or
-    /// `None` if none does.
+    /// Tests whether large packets reach the peers, and returns the majority result. Peers that do
+    /// not even receive small requests are ignored. Returns `None` if that applies to all of them.
     async fn test_all(&self, peers: &BTreeSet<NodeId>) -> Option<LargePacketStatus> {
         let begin =
             |peer: &NodeId| spawn(test(Arc::clone(&self.node), Arc::clone(&self.peers), *peer));

@@ -1,5 +1,6 @@
-//! Collects the settings and users of all nodes. Heartbeats carry only a digest of them, so one
-//! node is asked for each distinct digest.
+//! Collects the settings and users of all nodes. Heartbeats carry only a digest of this
+//! configuration, so the nodes are grouped by digest and the details are fetched from one node in
+//! each group.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,8 +15,9 @@ use crate::status::ClusterStatus;
 use crate::tasks::spawn;
 use crate::timeouts::QUICK_REQUEST_TIMEOUT;
 
-/// Collects the settings and users of the reachable nodes, grouped by digest. A group is omitted if
-/// its first node does not respond.
+/// Collects the settings and users of the reachable nodes. Nodes that report the same configuration
+/// digest form a group, and only the first node of each group is queried. If it does not respond,
+/// the group is omitted.
 pub(crate) async fn collect(
     host: &Arc<dyn Host>,
     peers: &Arc<Peers>,

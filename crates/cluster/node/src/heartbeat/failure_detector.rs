@@ -79,8 +79,8 @@ pub(crate) fn update_reachability(
     changed
 }
 
-/// Recomputes the health summary if this node leads the meta group or has not heard from its
-/// leader.
+/// Recomputes the health summary if this node leads the meta group, or if it has no summary from
+/// the node that does.
 pub(crate) fn refresh_health_summary(knowledge: &ClusterStateCache, meta: &MetaGroup) {
     let leads = meta.is_local_leader();
     let mut known = knowledge.lock();
@@ -95,8 +95,8 @@ pub(crate) fn refresh_health_summary(knowledge: &ClusterStateCache, meta: &MetaG
         Some(topology) if is_meta_voter(&known, knowledge.id()) => {
             known.evidence(topology, Instant::now()).summary()
         }
-        // This node started or got a response only recently, so it is too early to conclude that it
-        // is partitioned.
+        // Too little time has passed since this node started or last got a response to conclude
+        // that it is partitioned from the cluster.
         Some(_)
             if known.answered.unwrap_or(knowledge.since).elapsed()
                 < known.timing.scale(SUMMARY_TIMEOUT) =>
@@ -135,8 +135,9 @@ impl KnownClusterState {
         self.summarized.is_some_and(|at| at.elapsed() < self.timing.scale(SUMMARY_TIMEOUT))
     }
 
-    /// Returns whether the last summary was healthy and its inputs are unchanged. It can then be
-    /// reused, because only problems and moves depend on the current time.
+    /// Returns whether the last summary reported a healthy cluster and its inputs have not changed
+    /// since. Such a summary can be reused, because only the descriptions of problems and replica
+    /// moves change with time.
     fn is_still_healthy(&self) -> bool {
         let both = self.well_at.as_ref().zip(self.revision());
         both.is_some_and(|(last, revision)| last.is_still_valid(&revision, self.leaders.len()))
@@ -163,7 +164,8 @@ impl KnownClusterState {
         }
     }
 
-    /// Updates the set of new replicas that are making no progress.
+    /// Checks the progress of replicas that are being added, and records which of them have
+    /// stalled.
     pub(crate) fn detect_stalled_replicas(&mut self, topology: &Topology, now: Instant) {
         let mut copies = std::mem::take(&mut self.stalled_copies);
         let answers = |node| self.is_reachable(node);
@@ -219,7 +221,8 @@ fn cut_off(topology: &Topology) -> HealthSummary {
     }
 }
 
-/// Extends a partitioned node's summary with the reason why it cannot connect to each voter.
+/// Adds this node's own probe results to its health summary while it is partitioned. They explain
+/// why it cannot connect to each voter.
 fn with_own_probes(
     mut summary: HealthSummary,
     myself: NodeId,

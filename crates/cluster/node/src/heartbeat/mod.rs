@@ -59,7 +59,8 @@ fn removal_notice(
     has_keys: bool,
 ) -> Option<String> {
     let topology = known.topology.as_ref().filter(|it| is_removed(it, node))?;
-    // Non-voters respond with the topology instead, from which the sender can find the voters.
+    // Only a voter of the meta group sends this notice. Other nodes respond with the topology
+    // instead, which tells the sender where to find the voters.
     if !is_meta_voter(known, myself) {
         return None;
     }
@@ -74,7 +75,8 @@ fn removal_notice(
     Some(format!("node {node} was removed from the cluster: {advice}"))
 }
 
-/// Returns whether a removed node may rejoin because no other node could take over its replicas.
+/// Returns whether a removed node may rejoin. This is allowed only if no other node could take over
+/// its replicas.
 pub(crate) fn may_rejoin(topology: &Topology, node: NodeId) -> bool {
     topology.corruption_state(node).is_none() && is_retained_as_voter(topology, node)
 }

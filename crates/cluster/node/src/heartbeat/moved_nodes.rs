@@ -1,8 +1,8 @@
 //! Reconnects a running node with the other members after addresses have changed.
 //!
 //! Members accept each other only at known addresses, so ordinary requests cannot get through when
-//! either side has moved. While that may be the case, this node sends its
-//! [claim](crate::membership::addresses) to the entries of its `join` setting, and to the voters
+//! either side has moved. As long as this node suspects such a move, it sends its [address
+//! claim](crate::membership::addresses) to the addresses in its `join` setting, and to the voters
 //! that do not accept it yet. A member that is found through `join` reports where the other nodes
 //! are.
 
@@ -26,7 +26,8 @@ use crate::timeouts::QUICK_REQUEST_TIMEOUT;
 enum Target {
     /// An entry of the `join` setting, which may be a name with several addresses.
     Contact(String),
-    /// The address of a member that has refused a heartbeat because of the address of this node.
+    /// The address of a member that rejected this node's heartbeat because it came from an
+    /// unexpected address.
     Member(String),
 }
 
@@ -37,8 +38,7 @@ pub(crate) struct MovedNodeFinder {
     contacts: Arc<[String]>,
     /// Targets to which an address claim is currently in flight.
     under_way: Mutex<BTreeSet<Target>>,
-    /// The addresses of peers that have rejected this node's address claim and for which the
-    /// rejection has already been logged.
+    /// The addresses of peers whose rejection of this node's address claim has already been logged.
     logged: Mutex<BTreeSet<String>>,
 }
 
@@ -111,9 +111,9 @@ impl MovedNodeFinder {
         let verdict = claims::submit_claim(&context.options, Some(node), claim, address).await?;
         match &verdict {
             ClaimVerdict::Accepted(_) => {}
-            // Another process is running with this node's identity. Shut down only if the cluster
-            // is not responding to us, because otherwise the other process may be the one that runs
-            // on a copied directory.
+            // Another process is running with this node's identity, so one of the two is running on
+            // a copied directory. Shut down only if the cluster is not responding to this node. If
+            // it is responding, the other process may be the copy.
             ClaimVerdict::Duplicate { running_at } if self.service.knowledge.is_partitioned_from_voters() => {
                 let running_at = running_at.clone();
                 let directory = context.options.data_dir.directory().to_owned();

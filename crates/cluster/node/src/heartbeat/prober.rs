@@ -1,13 +1,13 @@
-//! Finds out why other nodes do not answer.
+//! Diagnoses why other nodes are not responding.
 //!
 //! Missing heartbeats show that a node is unreachable, but not why: a crashed process, an empty
-//! volume and a wrong secret all look the same, although each needs a different remedy. So while a
-//! node is suspect, this task opens a new connection to its peer address twice a second, and
-//! records how the attempt ends. A healthy cluster has no suspects, and is sent no probes.
+//! volume and a wrong secret all look the same, although each needs a different remedy. While a
+//! node is suspected to be unreachable, this task therefore opens a new connection to its peer
+//! address twice a second and records the outcome. No probes are sent in a healthy cluster.
 //!
-//! The findings travel in this node's heartbeats. Any node that computes a status therefore has
-//! those of all nodes that it can reach, including its own, and needs neither a leader nor a
-//! majority. `health/causes.rs` turns them into advice.
+//! The probe results are included in this node's heartbeats. A node that computes the cluster
+//! status therefore has its own results and those of every node that it can reach, without needing
+//! a leader or a majority. `health/causes.rs` turns the results into advice for the operator.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -74,7 +74,8 @@ impl PeerProber {
         let overdue = relay::overdue_nodes(&known, knowledge.id());
         let mut silent: Vec<NodeId> = overdue.into_iter().map(NodeId).collect();
         if is_meta_voter(&known, knowledge.id()) {
-            // These nodes send heartbeats, but entries or snapshots do not reach them.
+            // Also suspect the nodes that send heartbeats but are not receiving log entries or
+            // snapshots.
             unconfirmed.extend(known.summary.behind.iter().copied().map(NodeId));
             unconfirmed.extend(known.stalled_copies.stalled_nodes().into_keys());
         } else if is_cut_off {
@@ -104,10 +105,10 @@ impl PeerProber {
         let previous = known.probes.get(&node).copied();
         match (previous, found) {
             (_, None) => _ = known.probes.remove(&node),
-            // Keep the earlier finding. A process that has bootstrapped a second cluster by mistake
-            // exits as soon as a node of the first one calls it. If the subsequent connection
-            // failures replaced the finding, the operator would wrongly be advised to restart that
-            // process.
+            // Keep the earlier diagnosis. A process that has bootstrapped a second cluster by
+            // mistake exits as soon as a node of the original cluster contacts it. If the resulting
+            // connection failures replaced the diagnosis, the operator would wrongly be advised to
+            // restart that process.
             (
                 Some(UnreachableCause::AnotherCluster),
                 Some(UnreachableCause::ConnectionRefused | UnreachableCause::Unknown),

@@ -15,12 +15,12 @@ use crate::messages::addresses::{AddressClaim, ClaimVerdict};
 use crate::messages::{Heartbeat, HeartbeatResponse, ViewDigests};
 use crate::timeouts::FAILURE_TIMEOUT;
 
-/// The time after startup within which a node finds out whether it has committed entries that the
+/// How long after startup it may take a node to discover that it holds committed entries that the
 /// current leaders lack.
 const CONTRADICTION_TIMEOUT: Timeout = Timeout::from_secs(5);
 
-/// The minimum heartbeat interval that a voter asks for. Only the leader of the meta group needs
-/// heartbeats more often.
+/// The minimum interval that a voter of the meta group asks other nodes to leave between
+/// heartbeats. Only the group's leader needs to receive them more often.
 const PAUSE: Timeout = Timeout::from_millis(400);
 
 /// Records a heartbeat and returns a response with this node's view of the cluster.
@@ -87,17 +87,17 @@ pub(crate) fn receive_heartbeat(
             if from != service.knowledge.id()
                 && noted.is_some_and(|noted| noted.peer.to_string() != peer)
             {
-                // The sender runs an older build, whose requests do not state its address, so no
-                // address claim was checked. Use the new address immediately, without waiting for
-                // the topology to record it.
+                // The sender runs an older build that does not include its address in requests, so
+                // its new address has not gone through the address claim check. Use the new address
+                // immediately, without waiting for the topology to record it.
                 service.node.peer_registry().set_address(from, peer);
             }
             if is_urgent || (is_awaited && service.meta.is_local_leader()) {
                 service.meta.reconcile_now.notify_one();
             }
         }
-        // After a quick restart, the new process is not accepted immediately, but its log is
-        // already growing and must be tracked.
+        // When a node restarts quickly, the heartbeats of its new process are ignored at first.
+        // Record its log position anyway, because its log is already growing.
         HeartbeatOutcome::Ignored if end.is_none() && from != service.knowledge.id() => {
             service.rollback.positions().record_restart(from, run, synced);
         }
@@ -122,8 +122,8 @@ pub(crate) fn receive_heartbeat(
 }
 
 /// Returns whether this node's view may be outdated because the cluster elected new leaders while
-/// it was offline. The node may have writes that the new leaders lack without knowing it yet, so it
-/// must not order another node to shut down.
+/// the node was offline. Such a node may not yet know that it holds writes that the new leaders
+/// lack, so it must not order another node to shut down.
 fn may_be_outdated(service: &HeartbeatService, meta_term: u64) -> bool {
     meta_term > service.heartbeats.meta_term_at_start
         && service.knowledge.since.elapsed()
@@ -199,8 +199,9 @@ fn record_peer_addresses(service: &HeartbeatService, from: NodeId, places: Vec<(
     }
 }
 
-/// Decides whether to accept a process that claims to be a node. A removed node would wait forever
-/// for acceptance, so it receives the removal notice that a heartbeat response would have carried.
+/// Decides whether to accept a process that claims to be a node. If that node has been removed from
+/// the cluster, the process is sent the removal notice that normally comes with a heartbeat
+/// response. It would otherwise wait forever to be accepted.
 pub(crate) async fn receive_claim(
     service: &HeartbeatService,
     claim: AddressClaim,

@@ -35,8 +35,8 @@ const HEARTBEAT_INTERVAL_MOVING: Timeout = Timeout::from_millis(100);
 const MAX_INTERVAL: Duration = Duration::from_millis(750);
 /// How long to delay an on-demand heartbeat, so that several triggers are coalesced into one.
 const COALESCING_DELAY: Duration = Duration::from_millis(10);
-/// The coalescing delay per Raft group. With many groups the delay grows, so that collecting their
-/// reports does not hold up their elections.
+/// How long to delay an on-demand heartbeat for each Raft group. The delay grows with the number of
+/// groups, so that collecting reports from many groups does not hold up their elections.
 const COALESCING_DELAY_PER_GROUP: Duration = Duration::from_micros(200);
 /// Timeout for the final heartbeat that a node sends during shutdown.
 const FINAL_HEARTBEAT_TIMEOUT: Timeout = Timeout::from_millis(300);
@@ -59,7 +59,8 @@ impl CachedStats {
 pub(crate) struct HeartbeatSender {
     service: Arc<HeartbeatService>,
     finder: Arc<MovedNodeFinder>,
-    /// Nodes that have not answered their last heartbeat yet, or have asked for a pause.
+    /// Nodes to which no heartbeat should be sent now, because they have not answered the previous
+    /// one yet or have asked for a pause.
     under_way: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
@@ -255,8 +256,8 @@ impl HeartbeatSender {
     }
 }
 
-/// Announces that this node is about to shut down and waits briefly for the responses. Without
-/// this, the leader of the meta group could assign it more shards to lead.
+/// Announces that this node is about to shut down and waits briefly for the responses. Without the
+/// announcement, the leader of the meta group could make this node the leader of more shards.
 pub(crate) async fn announce_leaving(service: &Arc<HeartbeatService>) {
     service.lifetime.begin_leaving();
     let own = service
@@ -329,8 +330,8 @@ async fn send_heartbeat(
 /// Returns the nodes to send heartbeats to, normally the other voters of the meta group.
 ///
 /// If none of them has responded for a while, all nodes are returned, because the voters may have
-/// changed while this node was offline. The same applies if too few voters have responded to set
-/// the shared clock.
+/// changed while this node was offline. All nodes are also returned if the shared clock cannot be
+/// set because too few voters have responded.
 fn heartbeat_targets(service: &HeartbeatService, topology: Option<&Topology>) -> Vec<NodeId> {
     let Some(topology) = topology else { return Vec::new() };
     let mut nodes: BTreeSet<NodeId> =

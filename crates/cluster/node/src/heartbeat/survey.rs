@@ -1,7 +1,7 @@
-//! The part of a heartbeat that requires visiting all groups.
+//! Collects the reports on all Raft groups that are sent in a heartbeat.
 //!
-//! With many shards, the reports of the groups are by far the largest part of a heartbeat. They are
-//! not collected while all groups are idle, and they are not sent again to a node that already has
+//! With many shards, these reports are by far the largest part of a heartbeat. They are not
+//! collected while all groups are idle, and they are not sent again to a node that already has
 //! them.
 
 use std::collections::BTreeMap;
@@ -22,7 +22,8 @@ pub(super) struct LocalGroupReports {
     pub stopped: Vec<ShardId>,
     /// The number of reserved keys in the store.
     pub own_keys: u64,
-    /// For each node, the number of the heartbeat in which it received the reports in `led`.
+    /// For each node, the sequence number of the heartbeat that delivered the leader reports in
+    /// `led` to that node.
     delivered: Mutex<BTreeMap<NodeId, u64>>,
 }
 
@@ -45,9 +46,9 @@ impl LocalGroupReports {
         }
     }
 
-    /// Returns whether the `newer` survey contains no new information. If so, this survey is kept
-    /// and its reports need not be sent again. Always returns false while replicas are being moved,
-    /// because the reconciler is woken by arriving reports.
+    /// Returns whether the `newer` reports contain no new information. If so, the current reports
+    /// are kept and need not be sent again. Always returns `false` while replicas are being moved,
+    /// because the reconciler relies on incoming reports to wake it.
     pub fn is_equivalent_to(&self, newer: &LocalGroupReports) -> bool {
         !self.leads_a_move
             && !newer.leads_a_move
@@ -66,16 +67,21 @@ impl LocalGroupReports {
     }
 
     /// Records whether `from` has confirmed receiving the group reports, which were sent in
-    /// heartbeat number `carrier`.
-    pub fn record_response(&self, from: NodeId, carrier: u64, news: &HeartbeatResponse) {
-        if news.led_as_in == Some(carrier) {
-            self.delivered.lock().insert(from, carrier);
+    /// heartbeat number `heartbeat_number`.
+    pub fn record_response(
+        &self,
+        from: NodeId,
+        heartbeat_number: u64,
+        response: &HeartbeatResponse,
+    ) {
+        if response.led_as_in == Some(heartbeat_number) {
+            self.delivered.lock().insert(from, heartbeat_number);
         }
     }
 }
 
-/// Returns the number of the heartbeat that carries the group reports for `heartbeat`, which may be
-/// an earlier one.
+/// Returns the sequence number of the heartbeat that contains the Raft group reports that apply to
+/// `heartbeat`. This is either `heartbeat` itself or an earlier heartbeat that it refers to.
 pub(super) fn last_report_sequence(heartbeat: &Heartbeat) -> u64 {
     heartbeat.led_as_in.unwrap_or(heartbeat.number)
 }

@@ -1,4 +1,5 @@
-//! Processes that claim to be a node and have not been accepted, so that the status can show them.
+//! Tracks the processes that claim a node's identity but have not been accepted, so that the
+//! cluster status can list them.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -11,7 +12,8 @@ use tokio::time::Instant;
 /// waiting for confirmation resends its claim before this time has passed.
 const SHOWN_FOR: Duration = Duration::from_secs(30);
 
-/// The most recent unaccepted claim for each node, with the time at which it arrived.
+/// For each node, the most recent address claim that has not been accepted yet, and the time at
+/// which it arrived.
 #[derive(Debug, Default)]
 pub(crate) struct PendingAddressClaims(BTreeMap<NodeId, (SocketAddr, Instant)>);
 

@@ -24,8 +24,8 @@ use tokio::time::Instant;
 
 use crate::messages::{Heartbeat, LeaderReport};
 
-/// Number of further heartbeats needed to prove that a node's original process is still running, as
-/// opposed to an old message arriving late.
+/// Number of additional heartbeats that must arrive to prove that a node's original process is
+/// still running. A single heartbeat could just be an old message that arrived late.
 const HEARTBEATS_TO_PROVE_ALIVE: u32 = 2;
 
 /// The last heartbeat of each node.
@@ -46,8 +46,8 @@ pub struct HeartbeatTracker {
 #[derive(Debug)]
 struct NodeRecord {
     heartbeat: Heartbeat,
-    /// The number of the heartbeat that carried the stored group reports, or `None` if they have
-    /// since been modified locally.
+    /// The sequence number of the heartbeat that delivered the stored group reports, or `None` if
+    /// this node has modified the reports since.
     led_as_in: Option<u64>,
     at: Instant,
     /// The start of the current uninterrupted series of heartbeats.
@@ -59,12 +59,13 @@ struct NodeRecord {
     challenger: Option<Challenger>,
 }
 
-/// Another process that claims to be the node.
+/// A second process that claims the same node identity as the one already known.
 #[derive(Debug)]
 struct Challenger {
     run: u64,
     since: Instant,
-    /// When the last heartbeat arrived from the second process that claims to be this node.
+    /// The arrival time of the last heartbeat from the challenger, which is a second process that
+    /// claims the node's identity.
     at: Instant,
     /// Number of heartbeats received from the node's original process since a second process
     /// claimed the same identity.
@@ -154,15 +155,15 @@ impl HeartbeatTracker {
         self.revision
     }
 
-    /// Returns the number of the heartbeat whose group reports are stored for process `run` of
-    /// `node`.
-    pub fn last_report_sequence(&self, node: NodeId, run: u64) -> Option<u64> {
-        self.nodes.get(&node).filter(|record| record.heartbeat.run == run)?.led_as_in
+    /// Returns the sequence number of the heartbeat from which the stored group reports of `node`
+    /// were taken. Returns `None` unless they came from the process identified by `run_id`.
+    pub fn last_report_sequence(&self, node: NodeId, run_id: u64) -> Option<u64> {
+        self.nodes.get(&node).filter(|record| record.heartbeat.run == run_id)?.led_as_in
     }
 
-    /// Forgets all nodes for which `known` is false.
-    pub fn retain(&mut self, known: impl Fn(NodeId) -> bool) {
-        self.nodes.retain(|node, _| known(*node));
+    /// Forgets all nodes for which `is_known` is false.
+    pub fn retain(&mut self, is_known: impl Fn(NodeId) -> bool) {
+        self.nodes.retain(|node, _| is_known(*node));
     }
 
     pub fn heartbeats(&self) -> impl Iterator<Item = (NodeId, &Heartbeat)> {
@@ -211,25 +212,25 @@ impl HeartbeatTracker {
         self.nodes.get(&node).map(|record| record.away)
     }
 
-    /// Returns whether any process of `node`, accepted or not, was seen within `gap` and is not
+    /// Returns whether any process of `node`, accepted or not, was seen within `timeout` and is not
     /// shutting down.
-    pub fn is_running(&self, node: NodeId, now: Instant, gap: Duration) -> bool {
+    pub fn is_running(&self, node: NodeId, now: Instant, timeout: Duration) -> bool {
         let Some(record) = self.nodes.get(&node) else { return false };
-        let is_recent = |at: Instant| now.duration_since(at) < gap;
+        let is_recent = |at: Instant| now.duration_since(at) < timeout;
         let is_challenged = record.challenger.as_ref().is_some_and(|other| is_recent(other.at));
         is_challenged || (is_recent(record.at) && !record.heartbeat.leaving)
     }
 
-    /// Returns whether a node's original process kept running after a second one appeared, which
-    /// means that its directory was copied.
+    /// Returns whether a node's original process kept running after a second process appeared with
+    /// the same identity. This means that the node's data directory was copied.
     pub fn has_duplicate_process(&self, node: NodeId) -> bool {
         let challenger = self.nodes.get(&node).and_then(|record| record.challenger.as_ref());
         challenger.is_some_and(|challenger| challenger.answers >= HEARTBEATS_TO_PROVE_ALIVE)
     }
 
-    /// Returns whether `node` was seen within the last `gap`.
-    pub fn was_seen_recently(&self, node: NodeId, now: Instant, gap: Duration) -> bool {
-        self.reachability(node, now, gap) == Reachability::Reachable
+    /// Returns whether `node` was seen within the last `timeout`.
+    pub fn was_seen_recently(&self, node: NodeId, now: Instant, timeout: Duration) -> bool {
+        self.reachability(node, now, timeout) == Reachability::Reachable
     }
 
     /// Returns the last heartbeat of `node` if it arrived within the last `gap`.
@@ -245,9 +246,9 @@ impl HeartbeatTracker {
             .map(|it| &it.heartbeat)
     }
 
-    pub fn reachability(&self, node: NodeId, now: Instant, gap: Duration) -> Reachability {
+    pub fn reachability(&self, node: NodeId, now: Instant, timeout: Duration) -> Reachability {
         match self.nodes.get(&node) {
-            Some(record) if now.duration_since(record.at) < gap => Reachability::Reachable,
+            Some(record) if now.duration_since(record.at) < timeout => Reachability::Reachable,
             _ => Reachability::Unreachable,
         }
     }

@@ -45,7 +45,8 @@ use crate::view::{ClusterView, ViewPublisher};
 /// If no voter of the meta group has responded for this long, heartbeats are sent to all nodes.
 const ALL_ASKED_AFTER: Timeout = Timeout::from_secs(4);
 
-/// Guards this node's knowledge of the cluster (see [`KnownClusterState`]) and publishes changes to it.
+/// Guards this node's knowledge of the cluster (see [`KnownClusterState`]) and publishes changes to
+/// it.
 pub(crate) struct ClusterStateCache {
     id: NodeId,
     timing: Timing,
@@ -71,7 +72,8 @@ pub(crate) struct KnownClusterState {
     pub silent_nodes: BTreeSet<NodeId>,
     pub last_seen: HeartbeatTracker,
     pub claimants: PendingAddressClaims,
-    /// Why this node, which is alone in its cluster, appears to belong to another cluster.
+    /// The evidence, if any, that this node really belongs to another cluster. This applies only
+    /// while the node is the sole member of its own cluster.
     pub second_cluster: Option<String>,
     /// Why the last probe of each suspect node has failed.
     pub probes: BTreeMap<NodeId, UnreachableCause>,
@@ -79,17 +81,18 @@ pub(crate) struct KnownClusterState {
     pub relayed: RelayedHeartbeats,
     /// When a voter of the meta group last answered.
     pub answered: Option<Instant>,
-    /// The shards that have no leader, each with the time since which it has had none.
+    /// Maps each shard that has no leader to the time at which it became leaderless.
     pub leaderless: BTreeMap<ShardId, Instant>,
     /// New replicas that are making no progress. Only the leader of the meta group tracks them.
     pub stalled_copies: StalledReplicaTracker,
     /// The current summary of the cluster's health.
     pub summary: HealthSummary,
-    /// When the leader of the meta group last sent the summary.
+    /// When this node last received the health summary from the leader of the meta group.
     pub summarized: Option<Instant>,
     /// The revision of the inputs from which `leaderless` was computed.
     pub leaderless_from: Option<StateRevision>,
-    /// The inputs and time of this node's last summary, if that summary found the cluster healthy.
+    /// When this node last assessed the cluster's health, and which revision of the cluster state
+    /// it used. Set only if that assessment found the cluster healthy.
     pub well_at: Option<GroupScan<StateRevision>>,
 }
 
@@ -104,7 +107,7 @@ pub(crate) struct StateRevision {
 
 impl KnownClusterState {
     /// Returns the current revision of the cluster state. Returns `None` while heartbeats are being
-    /// relayed, because changes in those are not tracked.
+    /// relayed, because the revision does not track changes in relayed heartbeats.
     pub(crate) fn revision(&self) -> Option<StateRevision> {
         let epoch = self.topology.as_ref()?.epoch().0;
         self.relayed.is_empty().then(|| StateRevision {
@@ -187,14 +190,14 @@ impl ClusterStateCache {
     }
 
     /// Publishes the current cluster state as the view used to serve clients.
-    pub(crate) fn publish(&self, known: &KnownClusterState) {
+    pub(crate) fn publish(&self, state: &KnownClusterState) {
         self.views.publish(ClusterView {
             myself: Some(self.id()),
-            topology: known.topology.clone(),
-            leaders: known.leaders.iter().map(|(shard, (_, node))| (*shard, *node)).collect(),
-            nodes: known.node_reachability.clone(),
-            outages: known.summary.outages(),
-            summary: known.summary.clone(),
+            topology: state.topology.clone(),
+            leaders: state.leaders.iter().map(|(shard, (_, node))| (*shard, *node)).collect(),
+            nodes: state.node_reachability.clone(),
+            outages: state.summary.outages(),
+            summary: state.summary.clone(),
         });
     }
 

@@ -23,27 +23,32 @@ pub(crate) enum Redundancy {
 impl KnownClusterState {
     /// Returns the voters whose replica is corrupt, is not responding to its leader, has no disk
     /// space for new entries, or has only part of a snapshot.
-    pub(crate) fn unhealthy_voters(&self, topology: &Topology, led: &LeaderReport) -> NodeSet {
+    pub(crate) fn unhealthy_voters(&self, topology: &Topology, report: &LeaderReport) -> NodeSet {
         let is_recent = |ms: &u64| Duration::from_millis(*ms) < self.timing.scale(FAILURE_TIMEOUT);
-        // A voter that has been silent only briefly may still be dead, because every new leader
-        // restarts the timer that measures the silence.
+        // A short silence does not prove that a voter is alive, because the timer that measures the
+        // silence restarts with every new leader. The voter must therefore also have acknowledged
+        // an entry.
         let follows = |node: &u64| {
-            led.caught_up.contains(node)
-                || led.silence_ms.get(node).is_some_and(is_recent)
-                    && led.has_acknowledged(*node)
-                    && !led.snapshots.contains_key(node)
-                    && !led.deferring.contains(node)
+            report.caught_up.contains(node)
+                || report.silence_ms.get(node).is_some_and(is_recent)
+                    && report.has_acknowledged(*node)
+                    && !report.snapshots.contains_key(node)
+                    && !report.deferring.contains(node)
         };
-        let voters = led.voters.iter().copied().map(NodeId);
+        let voters = report.voters.iter().copied().map(NodeId);
         voters
             .filter(|node| !follows(&node.0) || topology.corruption_state(*node).is_some())
             .collect()
     }
 
-    /// Returns the number of reachable voters in a group whose replicas are working.
-    pub(crate) fn healthy_replica_count(&self, topology: &Topology, led: &LeaderReport) -> usize {
-        let broken = self.unhealthy_voters(topology, led);
-        let voters = led.voters.iter().copied().map(NodeId);
+    /// Returns how many of a group's voters are reachable and have a working replica.
+    pub(crate) fn healthy_replica_count(
+        &self,
+        topology: &Topology,
+        report: &LeaderReport,
+    ) -> usize {
+        let broken = self.unhealthy_voters(topology, report);
+        let voters = report.voters.iter().copied().map(NodeId);
         voters.filter(|node| self.is_reachable(*node) && !broken.contains(node)).count()
     }
 
@@ -107,8 +112,8 @@ pub(crate) mod tests {
         NewNode { id: NodeId(id), incarnation: Incarnation(id), client, peer, zone: None }
     }
 
-    /// Returns the report of a new leader with three voters, of which only those in `caught_up`
-    /// have responded.
+    /// Returns the report that a newly elected leader of a three-voter group would send if only the
+    /// voters in `caught_up` had responded.
     pub(crate) fn new_leader_report(caught_up: &[u64]) -> LeaderReport {
         let lag = |node: u64| (node, if caught_up.contains(&node) { 0 } else { LAST + 1 });
         LeaderReport {
@@ -122,8 +127,8 @@ pub(crate) mod tests {
     }
 
     /// Returns a cluster state with three reachable nodes, in which node 1 bootstrapped both groups
-    /// and reports `led` for each.
-    pub(crate) fn three_node_state(led: &LeaderReport) -> KnownClusterState {
+    /// and reports `leader_report` for each.
+    pub(crate) fn three_node_state(leader_report: &LeaderReport) -> KnownClusterState {
         let shards = ShardCount::new(1).unwrap();
         let factor = ReplicationFactor::Three;
         let mut topology = Topology::bootstrap(ClusterId(7), shards, factor, new_node(1));
@@ -136,7 +141,7 @@ pub(crate) mod tests {
             node_reachability: (1..=3).map(|id| (NodeId(id), Reachability::Reachable)).collect(),
             ..KnownClusterState::default()
         };
-        let led = (0..=1).map(|shard| LeaderReport { shard, ..led.clone() }).collect();
+        let led = (0..=1).map(|shard| LeaderReport { shard, ..leader_report.clone() }).collect();
         let heartbeat = Heartbeat { led, ..Heartbeat::default() };
         known.last_seen.record_heartbeat(NodeId(1), heartbeat, Instant::now(), Duration::ZERO);
         known

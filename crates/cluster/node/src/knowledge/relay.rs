@@ -20,8 +20,8 @@ use crate::knowledge::{KnownClusterState, is_meta_voter};
 use crate::messages::{Heartbeat, HeartbeatResponse};
 use crate::timeouts::FAILURE_TIMEOUT;
 
-/// Returns the nodes whose heartbeats this node asks other voters to relay. It starts asking before
-/// those nodes count as unreachable.
+/// Returns the nodes whose heartbeats are overdue. This node asks the other voters to relay those
+/// heartbeats. A node becomes overdue before it is considered unreachable.
 pub(crate) fn overdue_nodes(known: &KnownClusterState, myself: NodeId) -> BTreeSet<u64> {
     let now = Instant::now();
     let gap = known.timing.scale(FAILURE_TIMEOUT) / 2;

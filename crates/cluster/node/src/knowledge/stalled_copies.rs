@@ -24,7 +24,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The longer stall timeout that applies while the node still responds to the leader, because it
 /// may be syncing a large snapshot.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long a node is assigned no new replicas after one has stalled on it.
+/// How long a node is excluded from receiving new replicas after a copy to that node has stalled.
 const PENALTY: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
@@ -35,7 +35,7 @@ pub(crate) struct StalledReplicaTracker {
     found: BTreeMap<NodeId, (ShardId, Instant)>,
 }
 
-/// The values that change as a new replica makes progress.
+/// The state of a new replica that is catching up. A change in any field counts as progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct CopyState {
     is_learner: bool,
@@ -74,7 +74,8 @@ impl StalledReplicaTracker {
                 let is_answering = led.silence_ms.get(&node.0).is_some_and(|silence| {
                     Duration::from_millis(*silence) < timing.scale(FAILURE_TIMEOUT)
                 });
-                // Allow one second for each MiB that would have to be copied again.
+                // The timeout for a silent node grows by one second per MiB of snapshot already
+                // sent, because that data would have to be copied again if the move were cancelled.
                 let worth = Duration::from_secs(state.snapshot_bytes.unwrap_or(0) >> 20);
                 let silent = worth.clamp(STALL_TIMEOUT, BUSY_TIMEOUT);
                 let timeout = if is_answering { BUSY_TIMEOUT } else { silent };
@@ -90,7 +91,8 @@ impl StalledReplicaTracker {
                 }
             }
         }
-        // Keep reporting a stall until a second attempt has had time to fail.
+        // Keep reporting a stalled replica until a second attempt to create it has had time to
+        // fail.
         self.found.retain(|_, (_, at)| now.duration_since(*at) < PENALTY + 2 * STALL_TIMEOUT);
     }
 
@@ -103,7 +105,8 @@ impl StalledReplicaTracker {
         self.found.keys().copied().filter(|node| self.is_excluded(*node, now)).collect()
     }
 
-    /// Returns the nodes whose most recent new replica stalled, each with the affected shard.
+    /// Returns the nodes that stalled during their most recent attempt to receive a replica, each
+    /// with the shard of that replica.
     pub fn stalled_nodes(&self) -> BTreeMap<NodeId, ShardId> {
         self.found.iter().map(|(node, (shard, _))| (*node, *shard)).collect()
     }
@@ -174,7 +177,8 @@ mod tests {
         assert_eq!(look(60, &sending), (false, false));
         assert_eq!(look(61, &sending), (true, true));
         assert_eq!(look(100, &silent), (true, true));
-        // After the penalty, the node may try again, but its problem is still reported.
+        // Once its penalty period has ended, the node may try to copy the shard again, but the
+        // stall is still reported.
         assert_eq!(look(122, &silent), (false, true));
         assert_eq!(look(131, &silent), (true, true));
         let done = LeaderReport { caught_up: [2].into(), ..silent.clone() };

@@ -1,5 +1,5 @@
 //! Tracks when the next key of each shard expires. Until that time, the shard does not need to
-//! replicate a new time mark.
+//! replicate a new time mark, which is the time up to which its keys may be treated as expired.
 //!
 //! Deadlines in the *near* future are tracked per slot range, with a resolution of one second. Of
 //! the *far* deadlines, only the earliest is kept, and each pass of the expiry sweep recomputes it.
@@ -32,8 +32,9 @@ const HORIZON: u64 = 90 * SECOND;
 /// keys. This covers expiry times stored inside values, which the store cannot see, and keys that
 /// expire between two calls to `update`.
 const SECONDS_IN_USE: u64 = 3;
-/// Number of seconds for which a past deadline is retained. By then, the leader has either written
-/// a time mark that covers it or stopped serving.
+/// Number of seconds for which an expiry deadline is remembered after it has passed. By then, the
+/// leader has either advanced the shard's replicated timestamp past the deadline or stopped
+/// serving.
 const SECONDS_KEPT: u64 = 15;
 
 /// The upcoming expiry deadlines in a store, as of the last [`update`](ExpiryDeadlines::update).
@@ -47,20 +48,20 @@ pub struct ExpiryDeadlines {
 
 #[derive(Debug, Default)]
 struct Known {
-    /// For each slot range, the seconds in which keys expire. Ranges without expiring keys are
-    /// omitted.
+    /// The expiry times of the keys in each slot range, at a resolution of one second. Ranges
+    /// without expiring keys are omitted.
     seconds: BTreeMap<ShardId, BTreeSet<u64>>,
-    /// `seconds` is complete up to this time.
+    /// The time up to which `seconds` includes every expiration.
     until: u64,
 }
 
-/// The shards in which a key may expire by a given time. Only their time marks, the replicated
-/// limits on key expiry, need to be checked.
+/// The shards in which a key may expire by a given time. Only the time marks of these shards need
+/// to be checked. A time mark is the replicated timestamp up to which a shard may expire keys.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ExpiringShards {
     pub shards: BTreeSet<ShardId>,
-    /// The time up to which no key expires in any of the unlisted shards, or `None` if all shards
-    /// are listed.
+    /// The time up to which no key expires in any shard outside `shards`, or `None` if `shards`
+    /// contains all shards.
     pub others_until: Option<UnixMillis>,
 }
 
@@ -70,12 +71,13 @@ struct Reports {
     slots: Arc<SlotOwners>,
     /// The timestamp up to which deadlines are tracked individually.
     near_until: AtomicU64,
-    /// The slot range and second of each near deadline reported since the last update.
+    /// The near-term deadlines reported since the last update. Each is stored as the key's slot
+    /// range and the expiry time in seconds.
     near: Mutex<BTreeSet<(ShardId, u64)>>,
     /// The earliest distant deadline reported since the last sweep finished.
     far: AtomicU64,
-    /// The earliest distant deadline found by the last completed sweep, or 0 before the first. The
-    /// lock is held while a sweep finishes.
+    /// The earliest distant deadline found by the last completed sweep, or 0 if no sweep has
+    /// completed yet. A sweep holds this lock during its final step.
     far_in_last_pass: Mutex<u64>,
 }
 
@@ -128,16 +130,17 @@ impl ExpiryDeadlines {
         *self.reports.far_in_last_pass.lock() = 0;
     }
 
-    /// Incorporates newly reported deadlines and recent commands. The result is only trusted up to
-    /// `limit`, because more writes may follow.
-    pub fn update(&self, limit: UnixMillis) {
+    /// Updates the known deadlines from newly reported deadlines and recent commands. The result is
+    /// only relied on for times up to `valid_until`, because later writes may add more deadlines.
+    pub fn update(&self, valid_until: UnixMillis) {
         let mut known = self.known.lock();
         let now = self.store.now().0;
         // Read the earliest distant deadline before the near ones. An approaching deadline is added
         // to the near set before it stops counting as distant, so this order cannot miss any.
-        known.until = self.reports.earliest_far().saturating_sub(1).min(limit.0);
-        // With a single shard, treat all deadlines as far. Such a shard always writes time marks
-        // anyway, and writers can report far deadlines without a lock.
+        known.until = self.reports.earliest_far().saturating_sub(1).min(valid_until.0);
+        // If there is only one shard, treat all deadlines as distant rather than near. A single
+        // shard always writes time marks anyway, and writers can report distant deadlines without
+        // taking a lock.
         let map = self.shards.slots().shard_map();
         let has_several =
             map.is_some_and(|map| map.slot_range_count(ShardId(1)) < map.max_shards().get());
@@ -159,8 +162,10 @@ impl ExpiryDeadlines {
         }
     }
 
-    /// Returns the shards in which a key may expire by `time`. The work is proportional to the
-    /// number of ranges with near deadlines, unless the deadlines are not known that far ahead.
+    /// Returns the shards that may contain a key that expires by `time`.
+    ///
+    /// The cost is proportional to the number of slot ranges with upcoming deadlines. If the
+    /// deadlines are not known as far ahead as `time`, all shards are returned.
     pub fn shards_expiring_by(&self, time: UnixMillis) -> ExpiringShards {
         let Some(map) = self.shards.slots().shard_map() else {
             return ExpiringShards { shards: BTreeSet::new(), others_until: None };
@@ -177,23 +182,25 @@ impl ExpiryDeadlines {
         ExpiringShards { shards, others_until: Some(UnixMillis(known.until)) }
     }
 
-    /// Returns the latest time up to which no further key of `shard` expires after `mark`.
-    pub fn next_expiry_lower_bound(&self, shard: ShardId, mark: UnixMillis) -> UnixMillis {
-        // Do not extend the mark of a single shard. A replicated server does not track its
-        // commands, and its one mark is cheap to write.
+    /// Returns the latest time for which it is known that no key of `shard` expires between
+    /// `time_mark` and that time.
+    pub fn next_expiry_lower_bound(&self, shard: ShardId, time_mark: UnixMillis) -> UnixMillis {
+        // If one shard holds all slots, return its time mark unchanged. A replicated server does
+        // not track which slot ranges its commands access, and with only one shard the time mark is
+        // cheap to write anyway.
         let map = self
             .shards
             .slots()
             .shard_map()
             .filter(|map| map.slot_range_count(shard) < map.max_shards().get());
-        let Some(ranges) = map.and_then(|map| map.slot_range_ids(shard)) else { return mark };
+        let Some(ranges) = map.and_then(|map| map.slot_range_ids(shard)) else { return time_mark };
         let known = self.known.lock();
-        let after_mark = mark.0.saturating_add(1) / SECOND..;
+        let after_mark = time_mark.0.saturating_add(1) / SECOND..;
         let next = |range: ShardId| {
             let second = known.seconds.get(&range)?.range(after_mark.clone()).next()?;
             Some((second * SECOND).saturating_sub(1))
         };
-        mark.max(UnixMillis(ranges.filter_map(next).fold(known.until, u64::min)))
+        time_mark.max(UnixMillis(ranges.filter_map(next).fold(known.until, u64::min)))
     }
 }
 

@@ -32,7 +32,7 @@ impl FailedTransfers {
         delay
     }
 
-    /// Records that a node has taken over.
+    /// Records that a node has successfully taken over as leader, which ends its backoff.
     pub fn record_success(&self, node: NodeId) {
         self.0.lock().remove(&node);
     }

@@ -32,8 +32,8 @@ use crate::timeouts::QUICK_REQUEST_TIMEOUT;
 /// A follower that has been silent for longer than this is not asked to lead. The period spans
 /// several Raft heartbeats.
 pub(crate) const MAX_SILENCE: Timeout = Timeout::from_millis(600);
-/// Maximum number of entries by which a transfer target may lag. It receives them during the
-/// transfer.
+/// Maximum number of log entries by which the target of a leadership transfer may lag. The target
+/// receives the missing entries during the transfer.
 pub(crate) const MAX_LAG: u64 = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -75,7 +75,7 @@ impl IneligibilityReason {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Candidate<'c> {
     pub shard: ShardId,
-    /// How long the replica has not responded to the leader, or `None` if it has never responded.
+    /// Time since the replica last responded to the leader, or `None` if it has never responded.
     pub silent_for: Option<Duration>,
     /// Number of entries in the leader's log that the replica is missing.
     pub lag: u64,
@@ -125,8 +125,8 @@ pub(crate) fn check_leader_eligibility(
     if lag > MAX_LAG || behind.is_some() {
         return Err(IneligibilityReason::Behind);
     }
-    // Compare against the leader's disk, so that leadership is still balanced when all disks are
-    // slow.
+    // Judge the candidate's disk relative to the leader's, so that leadership can still be balanced
+    // when all disks are slow.
     if health.slow_sync_ms > 2 * leader_sync_ms {
         return Err(IneligibilityReason::DiskSlow);
     }
@@ -151,14 +151,15 @@ pub(crate) fn ineligible_voters(
         voters.partition(|node| fit_by_report((leader, led), *node, &health, timing).is_ok());
     let state = |node: &NodeId| search_state(ShardId(led.shard), &health(*node));
     if fit.iter().any(|node| state(node).is_ready()) {
-        // Skip the current leader, which decides for itself whether to hand over because of its
-        // indexes.
+        // Never mark the current leader as unfit here. If its search indexes are not ready, it
+        // decides for itself whether to transfer leadership.
         unfit.extend(fit.iter().filter(|it| **it != leader && !state(it).is_ready()));
     }
     unfit
 }
 
-/// Evaluates [`check_leader_eligibility`] for `node` using the latest report from the shard's leader.
+/// Evaluates [`check_leader_eligibility`] for `node` using the latest report from the shard's
+/// leader.
 fn fit_by_report(
     (leader, led): (NodeId, &LeaderReport),
     node: NodeId,
@@ -234,8 +235,9 @@ impl LeaderEligibilityChecker {
         Ok(search_state(group.shard(), &health))
     }
 
-    /// Checks whether to carry out an order to transfer leadership to `node`, taking into account
-    /// that this node could also remain the leader.
+    /// Checks whether to carry out an order to transfer leadership to `node`. If the search indexes
+    /// on `node` are not ready, the order is rejected when this node can remain the leader or a
+    /// successor with ready indexes exists.
     pub(crate) async fn check_transfer_order(
         &self,
         group: &Group,
@@ -262,7 +264,8 @@ impl LeaderEligibilityChecker {
         }
     }
 
-    /// Chooses the next leader from the fit voters whose stores are intact.
+    /// Chooses the next leader from among the voters that are eligible to lead and whose stores are
+    /// not corrupt.
     pub(crate) async fn choose_uncorrupted_successor(&self, group: &Group) -> Option<NodeId> {
         self.best_fit(group, Stores::Intact).await.map(|(node, _)| node)
     }

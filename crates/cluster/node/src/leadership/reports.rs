@@ -95,8 +95,8 @@ fn led(group: &Group, store: &KvStore, timing: Timing) -> Option<LeaderReport> {
             let is_notable = silent > timing.scale(MAX_SILENCE);
             led.silence_ms.insert(node, if is_notable { silent.as_millis() as u64 } else { 0 });
         }
-        // Check the replica itself, because a node with a full disk still responds to cluster
-        // heartbeats while its replicas are stopped.
+        // Check that the replica itself responds. A node with a full disk still responds to cluster
+        // heartbeats even though its replicas are stopped.
         let answers =
             member.silent_for.is_some_and(|silent| silent < timing.scale(FAILURE_TIMEOUT));
         if member.is_deferring {

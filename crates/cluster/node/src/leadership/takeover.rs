@@ -146,8 +146,9 @@ impl TimeMarkRenewer {
         }
     }
 
-    /// Keeps renewing the time marks (the replicated limits on key expiry) of the shards that this
-    /// node leads. If the node cannot serve a shard, it transfers the leadership to another node.
+    /// Keeps renewing the time marks of the shards that this node leads. A time mark is a
+    /// replicated timestamp up to which keys may be treated as expired. If the node cannot serve a
+    /// shard, it transfers the leadership to another node.
     pub(crate) async fn run(mut self) {
         while !self.lifetime.is_stopping() {
             self.lifetime.sleep_unless_stopping(time_marks::INTERVAL).await;
@@ -155,7 +156,8 @@ impl TimeMarkRenewer {
                 if self.reported.insert((shard, term)) {
                     self.report_failed_takeover(shard, &why);
                 }
-                // Limit the wait so that the time marks of other shards are not delayed.
+                // Limit the wait for the leadership transfer, so that it does not delay renewing
+                // the time marks of other shards.
                 let _ = tokio::time::timeout(
                     self.knowledge.timing().scale(QUICK_REQUEST_TIMEOUT),
                     self.transfer_to_successor(shard),
@@ -182,8 +184,9 @@ impl TimeMarkRenewer {
     }
 }
 
-/// Completes a change of voters that was left half done, while this node leads the group. The
-/// reconciler gives no orders to a group whose membership is changing.
+/// Completes an interrupted change of voters, retrying for as long as this node leads the group.
+/// The reconciler would not complete the change, because it ignores groups whose membership is
+/// changing.
 pub(crate) async fn finish_membership_change(lifetime: &ShutdownState, group: &Group) {
     while let Err(error) = group.finish_joint_consensus().await {
         log_group!(INFO, group.shard(), %error, "change of voters incomplete; retrying");

@@ -51,23 +51,25 @@ use crate::local_shards::LocalShards;
 use crate::timeouts::QUICK_REQUEST_TIMEOUT;
 use crate::{planted, reserved};
 
-/// Interval between checks of whether any shard's time mark, its replicated limit on key expiry,
-/// needs to be renewed.
+/// How often to check whether any shard's time mark needs to be renewed. A time mark is the
+/// replicated timestamp up to which a shard may expire keys.
 pub const INTERVAL: Duration = Duration::from_millis(200);
-/// How far ahead of the clock a time mark is set. This is no longer than the time for which a shard
-/// is leaderless during a failover.
+/// How far ahead of the current time a leader sets its time mark. This does not exceed the time
+/// that a shard spends without a leader during a failover.
 const LEAD: Timeout = Timeout::from_millis(1200);
-/// Maximum amount by which a new leader advances its clock to the time mark, which makes keys
-/// expire early. If a long `cluster-timeout` would require a larger jump, the leader waits first.
+/// The furthest that a new leader may move its clock forward to reach the shard's time mark. The
+/// jump is limited because it makes keys expire early. If a long `cluster-timeout` would require a
+/// larger jump, the leader waits first.
 const MAX_JUMP: Duration = Duration::from_millis(1200);
-/// A time mark is renewed when it is less than this far ahead of the clock.
+/// A shard's time mark (the time up to which its keys may be treated as expired) is renewed when it
+/// is less than this far ahead of the clock.
 const MIN_LEAD: Timeout = Timeout::from_millis(700);
-/// A time mark further ahead than this must have been set by a wrong clock. The value exceeds
-/// [`LEAD`] for any `cluster-timeout`, because that setting can differ between nodes.
+/// A time mark that is further in the future than this must have been set by a wrong clock. The
+/// value exceeds [`LEAD`] for any `cluster-timeout`, because that setting can differ between nodes.
 const MAX_PLAUSIBLE_LEAD: Duration = Duration::from_secs(15);
 /// Batch size for deleting the keys that a wrong clock has treated as expired.
 const REMOVAL_BATCH_SIZE: usize = 1000;
-/// Delay before a new leader tries again to set a mark.
+/// Delay before a new leader retries setting a time mark.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 /// Manages the time marks of this node's shards, which are the replicated timestamps up to which
@@ -78,20 +80,21 @@ pub struct ExpiryTimeMarks {
     shards: Arc<LocalShards>,
     timing: Timing,
     deadlines: ExpiryDeadlines,
-    /// Held while reading the marks of the led shards and adjusting the clock to match.
+    /// A lock that is held while this node reads the time marks of the shards that it leads and
+    /// adjusts the clock to match them.
     setting: Mutex<()>,
-    /// The latest mark that this node has proposed for each shard. It keeps marks from moving
-    /// backwards when proposals overlap.
+    /// The latest time mark that this node has proposed for each shard. It prevents a shard's time
+    /// mark from moving backwards when several proposals are in flight at once.
     proposed: Mutex<BTreeMap<ShardId, UnixMillis>>,
     /// Shards whose leadership is about to be transferred, and whose time marks must therefore not
     /// advance.
     leaving: Mutex<BTreeSet<ShardId>>,
-    /// For each shard, the current term and the mark at the start of that term. Earlier leaders
-    /// treated no key with a later deadline as expired.
+    /// For each shard, the current term and the shard's time mark at the start of that term. No
+    /// earlier leader has expired a key whose deadline is after that mark.
     found: Mutex<BTreeMap<ShardId, (u64, UnixMillis)>>,
-    /// Shards that this node may be leading without having completed the takeover.
+    /// Shards for which this node may already be the leader but has not finished taking over.
     unready: Mutex<BTreeSet<ShardId>>,
-    /// The number of marks that were read from the store.
+    /// The number of times that a shard's time mark has been read from the store.
     #[cfg(test)]
     pub reads: std::sync::atomic::AtomicU64,
 }
@@ -111,11 +114,13 @@ impl Drop for FrozenTimeMarkGuard<'_> {
 /// The remaining step before a new leader may serve a shard.
 enum TakeOver {
     Done,
-    /// The given time marks must be replicated first.
+    /// The leader may serve the shard once these time marks have been replicated.
     After(Vec<(ShardId, UnixMillis)>),
-    /// The given time mark is too far ahead and must be moved back first.
+    /// The given time mark is too far in the future, and must be moved back before the takeover can
+    /// complete.
     AfterReset(UnixMillis),
-    /// The leader must wait until the nodes agree on the time or the clock is close to the mark.
+    /// The leader must postpone the takeover until the nodes agree on the time, or until the clock
+    /// is close to the shard's time mark.
     Later,
 }
 
@@ -144,8 +149,8 @@ impl ExpiryTimeMarks {
         }
     }
 
-    /// Returns the shard's time mark as of the start of `term`. `mark` is the current value, which
-    /// is remembered on the first call in a term.
+    /// Returns the shard's time mark as of the start of `term`. `mark` is the current time mark.
+    /// The first call in each term saves it, and later calls return the saved value.
     fn mark_at_term_start(&self, shard: ShardId, term: u64, mark: UnixMillis) -> UnixMillis {
         let mut found = self.found.lock();
         let (in_term, first) = found.entry(shard).or_insert((term, mark));
@@ -159,11 +164,13 @@ impl ExpiryTimeMarks {
         self.leaving.lock()
     }
 
-    /// Waits until the clock reaches the shard's time mark, while this node keeps serving requests.
-    /// The next leader's clock starts at the mark, so keys would otherwise expire early.
+    /// Waits until the clock reaches the shard's time mark. This node keeps serving requests in the
+    /// meantime. The next leader's clock starts at the mark, so transferring leadership any sooner
+    /// would make keys expire early.
     pub async fn wait_until_mark_reached(&self, shard: ShardId) -> FrozenTimeMarkGuard<'_> {
         // Unlike a failover, a transfer lets the next leader start without waiting for an election
-        // timeout. The time mark must therefore cover even a key that has only just been written.
+        // timeout. The time mark of an idle shard must therefore be advanced first, so that it also
+        // covers the expiry of a key that has only just been written.
         let is_idle = self.mark_or_none(shard) < self.ahead(Duration::ZERO);
         if is_idle && self.store.may_have_expiring_keys() && self.shards.get(shard).is_ready() {
             let next = self.store.now().max(self.ahead(self.timing.scale(MIN_LEAD)));
@@ -183,8 +190,9 @@ impl ExpiryTimeMarks {
         self.setting.lock()
     }
 
-    /// Allows this node to serve a shard that it leads in `term`, once it is certain that expired
-    /// keys will stay expired. Also returns if the term ends first.
+    /// Waits until all keys that earlier leaders treated as expired are certain to stay expired,
+    /// and then allows this node to serve the shard that it leads in `term`. Returns early if the
+    /// term ends.
     ///
     /// # Errors
     /// Fails if a time mark cannot be read.
@@ -242,8 +250,8 @@ impl ExpiryTimeMarks {
             local.mark_ready(term);
             return Ok(TakeOver::Done);
         }
-        // Many shards may be taken over concurrently, so the other shards' marks are read only when
-        // needed.
+        // Check this shard's own time mark first. Reading the marks of all other shards is deferred
+        // until it is necessary, because many shards may be taken over at once.
         let least = self.store.now().max(found).max(self.ahead(Duration::ZERO));
         if mark < least {
             return Ok(TakeOver::After(vec![(
@@ -251,13 +259,13 @@ impl ExpiryTimeMarks {
                 least.max(self.ahead(self.timing.scale(LEAD))),
             )]));
         }
-        // The clock must not pass the mark while it is being checked.
+        // Cap the clock, so that it cannot advance past the time mark during the following checks.
         let mut marks = self.ready_marks();
         marks.retain(|(other, _)| *other != shard);
         let lowest = marks.iter().map(|(_, mark)| *mark).min().unwrap_or(mark).min(mark);
         self.store.clock().set_ceiling(Some(lowest));
-        // Include the free-running clock, because otherwise this node's time would stand still
-        // until the next mark is set.
+        // Also take into account the time that the expiry clock would show without a ceiling.
+        // Otherwise the clock would stand still on this node until the next time mark is set.
         let least = self.store.now().max(found).max(self.ahead(Duration::ZERO));
         marks.retain(|(other, mark)| *mark >= least || !self.retire(*other));
         let all = marks.into_iter().chain([(shard, mark)]);
@@ -268,15 +276,16 @@ impl ExpiryTimeMarks {
             return Ok(TakeOver::Done);
         }
         let next = least.max(self.ahead(self.timing.scale(LEAD)));
-        // Skip marks that the takeover of another shard has already proposed.
+        // Skip time marks that were already proposed while taking over another shard.
         let proposed = self.proposed.lock();
         let lacking =
             behind.into_iter().filter(|(it, _)| proposed.get(it).is_none_or(|mark| *mark < least));
         Ok(TakeOver::After(lacking.map(|(shard, _)| (shard, next)).collect()))
     }
 
-    /// Deletes the keys that a wrong clock may have treated as expired up to `mark`, and then moves
-    /// the mark back.
+    /// Moves a shard's time mark back after a leader with a wrong clock has advanced it to `mark`.
+    /// First deletes the keys that expire by `mark`, because that leader may already have treated
+    /// them as expired.
     async fn reset(&self, shard: ShardId, mark: UnixMillis) -> Result<(), NodeError> {
         let now = self.ahead(Duration::ZERO);
         log_group!(
@@ -297,8 +306,8 @@ impl ExpiryTimeMarks {
                     }
                 })?;
                 if !batch.is_empty() && reserved::has_change_stream_head(&self.store, shard)? {
-                    // These deletions are not recorded in the change stream, so invalidate its
-                    // head.
+                    // These deletions are not recorded in the change stream. Remove the stream's
+                    // head record, which marks the stream as having a gap.
                     batch.in_keyspace(CHANGES.number).remove(change_stream_head_key(shard));
                 }
                 if !batch.is_empty() && !self.propose(shard, batch).await {
@@ -316,7 +325,7 @@ impl ExpiryTimeMarks {
         Ok(())
     }
 
-    /// Writes to a shard that this node leads. Returns whether it succeeded.
+    /// Proposes `batch` to a shard that this node leads. Returns whether the write succeeded.
     async fn propose(&self, shard: ShardId, batch: WriteBatch) -> bool {
         let Some(group) = self.shards.get(shard).group() else { return false };
         let Some(lease) = group.lease() else { return false };
@@ -332,8 +341,8 @@ impl ExpiryTimeMarks {
         shards.any(|shard| self.shards.get(shard).pending_takeover_term().is_some())
     }
 
-    /// Forces a new takeover of every shard that this node leads, after the clock was found to be
-    /// wrong.
+    /// Makes this node repeat the leadership takeover for every shard that it leads. Called when
+    /// the clock turns out to be wrong.
     pub fn invalidate_all_takeovers(&self) {
         let _setting = self.setting();
         self.store.clock().set_ceiling(None);
@@ -344,8 +353,8 @@ impl ExpiryTimeMarks {
         }
     }
 
-    /// Raises the time marks that are about to be reached. Returns the shards that this node leads
-    /// but cannot serve.
+    /// Advances each time mark that the clock is about to reach. Returns the shards that this node
+    /// leads but cannot serve.
     pub async fn renew_marks(&self) -> Vec<FailedTakeover> {
         self.deadlines.update(self.store.now().max(self.ahead(self.timing.scale(LEAD))));
         if !self.store.clock().is_set() {
@@ -368,9 +377,10 @@ impl ExpiryTimeMarks {
         self.take_over_again().await
     }
 
-    /// Caps the store's clock at the earliest time allowed by the time marks of the shards that
-    /// this node leads. A mark that cannot be renewed therefore stops the clock, unless this node
-    /// has lost that shard's lease and stops serving it.
+    /// Keeps the store's clock from advancing past the earliest time allowed by the time marks of
+    /// the shards that this node leads. If a shard's mark cannot be renewed, the clock therefore
+    /// stops. The exception is a shard whose lease this node has lost, which the node stops serving
+    /// instead.
     fn limit_clock(&self) {
         let _setting = self.setting();
         let now = self.ahead(Duration::ZERO);
@@ -401,8 +411,8 @@ impl ExpiryTimeMarks {
         shards.filter(|shard| self.shards.get(*shard).is_ready())
     }
 
-    /// Returns, for each [ready shard](ExpiryTimeMarks::ready_shards), the time up to which its time mark
-    /// allows the clock to advance.
+    /// Returns each [ready shard](ExpiryTimeMarks::ready_shards) together with the latest time that
+    /// its time mark covers. The clock may advance only up to that time.
     fn ready_marks(&self) -> Vec<(ShardId, UnixMillis)> {
         self.ready_shards().map(|shard| (shard, self.covered(shard))).collect()
     }
@@ -451,9 +461,9 @@ impl ExpiryTimeMarks {
         refused
     }
 
-    /// Returns the time `span` from now according to the unadjusted clock. The store's clock is
-    /// unsuitable because a failover may have advanced it to the previous leader's time mark, and
-    /// such jumps would accumulate.
+    /// Returns the current time plus `span`, using the unadjusted clock. The store's adjusted time
+    /// is unsuitable, because a failover may have moved it forward to the previous leader's time
+    /// mark, and such jumps would accumulate.
     fn ahead(&self, span: Duration) -> UnixMillis {
         UnixMillis(self.store.clock().unclamped_now().0 + span.as_millis() as u64)
     }

@@ -27,17 +27,18 @@ use crate::tasks::spawn;
 
 /// How long to wait for writes in flight.
 const IN_FLIGHT_TIMEOUT: Timeout = Timeout::from_secs(1);
-/// How long to wait for in-flight writes while this node still holds its lease. The writes are then
-/// merely slow, and transferring early would leave their outcome unknown.
+/// How long to wait for in-flight writes while this node still holds its lease. A valid lease means
+/// that the writes are merely slow, and transferring leadership before they finish would leave
+/// their outcome unknown.
 const IN_FLIGHT_TIMEOUT_WITH_LEASE: Timeout = Timeout::from_secs(4);
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// How long a node that is shutting down may take to transfer all shards that it leads.
 const TRANSFERS_TIMEOUT: Timeout = Timeout::from_secs(6);
 /// Interval between checks of whether this node is still fit to lead.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause after handing over shards because this node's search indexes are not ready. The target may
-/// have to give a shard back, for example because of a corrupt record, and every transfer delays
-/// writes.
+/// How long this node waits after it has handed over shards because its search indexes were not
+/// ready. The pause limits repeated transfers, each of which delays writes. They can occur if the
+/// new leader has to give a shard back, for example because of a corrupt record.
 const SEARCH_HANDOVER_PAUSE: Duration = Duration::from_secs(10);
 /// Delay before the next voter is tried.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -81,8 +82,9 @@ impl LeaderEligibilityWatcher {
         }
     }
 
-    /// Hands over all shards while this node's clock is wrong or its packets are being lost. Also
-    /// hands over the shards that elected it before its search indexes were ready.
+    /// Transfers the leadership of all shards to other nodes whenever this node's clock is wrong or
+    /// its packets are being lost. Also transfers the shards for which this node was elected before
+    /// its search indexes were ready.
     pub(crate) async fn run(self) {
         let mut paused_until = Instant::now();
         while !self.lifetime.is_stopping() {
@@ -98,7 +100,7 @@ impl LeaderEligibilityWatcher {
     }
 }
 
-/// Hands over the groups that this node leads.
+/// Transfers the leadership of this node's Raft groups to other nodes.
 pub(crate) struct LeadershipTransfers {
     context: NodeContext,
     node: Arc<Node>,
@@ -154,7 +156,8 @@ impl LeadershipTransfers {
     async fn hand_over(&self, group: &Group, to: NodeId) -> Result<(), NodeError> {
         let shard = group.shard();
         let _leaving = self.clocks.wait_until_mark_reached(shard).await;
-        // Check the target again, because waiting for the time mark may have taken a second.
+        // Check again that the target is fit to lead, because the wait above may have taken a
+        // second.
         self.fitness.check(group, to).await.map_err(|why| why.to_transfer_error(shard, to))?;
         let _closed = WritePauseGuard::new(Arc::clone(&self.context.shards), shard);
         let begun = Instant::now();

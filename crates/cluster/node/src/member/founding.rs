@@ -8,8 +8,8 @@
 //!
 //! The existing keys are not in any Raft log, so the start of each log is purged. This forces every
 //! new replica to receive a snapshot, which does include those keys. The purge also keeps elections
-//! safe, because an empty replica on the first node can then never receive the initial entry, which
-//! would make it the sole voter again.
+//! safe. The initial log entry names the first node as the sole voter. If an empty replica on that
+//! node ever received this entry, it would act as the sole voter again.
 //!
 //! Every step is idempotent. The identity file stays in the *founding* phase until all steps are
 //! complete, so an interrupted bootstrap resumes at the next startup.
@@ -101,8 +101,8 @@ impl Member {
             Ok(group) => group,
             Err(_) => self.base.node.create_group(shard).await?,
         };
-        // Check the log instead of the membership, which a group that was just opened does not know
-        // yet.
+        // Use the log to tell whether the group is new. The membership cannot be used for this,
+        // because a group that was just opened does not know it yet.
         if group.is_new() {
             let address = self.base.context.options.peer.to_string();
             group.initialize(&[(self.id(), address)]).await?;

@@ -86,7 +86,8 @@ use crate::{exclusion, reserved};
 /// A node that belongs to a cluster. Each of its components depends only on those listed before it.
 pub struct Member {
     base: BaseComponents,
-    /// The timestamps up to which the shards led by this node may treat keys as expired.
+    /// For each shard that this node leads, the time up to which its keys may be treated as
+    /// expired.
     clocks: Arc<ExpiryTimeMarks>,
     transfers: Arc<LeadershipTransfers>,
     reports: Arc<LeaderReports>,
@@ -148,8 +149,8 @@ impl Member {
             return Err(NodeError::Refused(exclusion::exclusion_message(identity.node)));
         }
         let stored = match stored_topology(&context.store) {
-            // Continue without the topology, because other nodes will send it and replace a corrupt
-            // replica.
+            // Continue without the topology. Other nodes will send it, and will replace this node's
+            // replica if it is corrupt.
             Err(error) if error.is_topology_lost() => {
                 tracing::error!(%error, "failed to read the topology");
                 None
@@ -232,9 +233,9 @@ impl Member {
         };
         let member = Arc::new(Member::from_base(base, clocks, Arc::new(rollback), &split));
         member.base.meta_client.set_local_handler(Arc::<Member>::downgrade(&member));
-        // Pass the newest known topology to the server first, because the server treats the first
-        // topology that it receives as the state before the restart. The local replica of the meta
-        // group may initially report an older one.
+        // Pass the newest known topology to the server before serving any group. The server treats
+        // the first topology that it receives as its state before the restart, and the local
+        // replica of the meta group may initially report an older topology.
         if let Some(topology) = &known {
             member.base.context.host.adopt(topology);
         }

@@ -87,7 +87,8 @@ impl Member {
         self.base.peers.send_raw(node, body, within).await
     }
 
-    /// Opens a pipe to the [`Host`](crate::Host) of a node, and returns its messages.
+    /// Opens a bidirectional message stream to the [`Host`](crate::Host) of `node`, and returns the
+    /// incoming side.
     pub async fn open_pipe(
         &self,
         node: NodeId,

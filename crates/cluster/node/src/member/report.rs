@@ -23,7 +23,7 @@ use crate::status::{ClusterStatus, MoveStatus, NodeStatus, ShardStatus};
 use crate::timeouts::QUICK_REQUEST_TIMEOUT;
 use crate::upgrade;
 
-/// How long the status waits for the leader of the meta group.
+/// How long a status request waits for a response from the leader of the meta group.
 const OVERVIEW_TIMEOUT: Timeout = Timeout::from_secs(3);
 
 impl Member {
@@ -38,8 +38,8 @@ impl Member {
         };
         let mut status = Report::of(&news, &topology, self).status();
         if lacks_heartbeats {
-            // Without heartbeats, no replica would appear to be missing. Use the local summary
-            // instead, which shows whether this node is partitioned.
+            // A summary computed without any heartbeats would wrongly show no missing replicas. Use
+            // this node's own summary instead, which shows whether the node is partitioned.
             status.summary = self.known().summary.clone();
         }
         Ok(status)

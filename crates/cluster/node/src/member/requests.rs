@@ -101,7 +101,8 @@ impl PeerHandler for PeerRequestHandler {
     }
 
     fn note_contradiction(&self, shard: ShardId, entry: EntryId) {
-        // It is safe to ignore the conflict during startup, because the leader will retry.
+        // If the node is still starting up, ignore the conflicting log entry. This is safe because
+        // the leader will retry.
         let Some(member) = self.member() else { return };
         let directory = member.base.context.options.data_dir.directory().to_owned();
         let node = member.id();

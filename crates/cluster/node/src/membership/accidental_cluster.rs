@@ -21,11 +21,13 @@ use crate::knowledge::ClusterStateCache;
 use crate::lifetime::ShutdownState;
 use crate::reserved;
 
-/// The period after startup during which most accidental clusters are detected.
+/// How long after startup this node checks frequently whether it has bootstrapped a new cluster by
+/// accident. Most such accidents are detected in this period.
 const STARTUP_PERIOD: Duration = Duration::from_secs(10);
 /// Interval between checks for an accidental cluster shortly after startup.
 const STARTUP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// Interval between checks for an accidental cluster once the startup period is over.
+/// Interval between checks for an accidentally bootstrapped cluster, once the startup period is
+/// over.
 const STEADY_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// An upper bound on the number of reserved (internal) keys that a node stores.
 const RESERVED_KEYS: usize = 100_000;
@@ -89,9 +91,10 @@ impl AccidentalBootstrapDetector {
         }
     }
 
-    /// Reports the mistake in the cluster status for as long as the `join` setting points to
-    /// another cluster. An incoming request from another cluster is not reported there, because the
-    /// address may merely have been reused.
+    /// Reports the accidental bootstrap in the cluster status for as long as the `join` setting
+    /// points to another cluster. A request that arrives from another cluster is not enough to
+    /// cause this report, because this node may merely be reusing the address of one of that
+    /// cluster's nodes.
     async fn report_in_status(&self) {
         while self.knowledge.is_single_node() && !self.lifetime.is_stopping() {
             let why = self.detect_contact_in_other_cluster().await;

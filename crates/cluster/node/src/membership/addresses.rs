@@ -1,10 +1,9 @@
 //! Decides whether a process at a new address is the node that it claims to be.
 //!
 //! A copy of a data directory contains everything that its original knows, and usually runs with
-//! the same secret. Nothing that a process can present therefore distinguishes a node that has
-//! moved from a staging copy of it, and the silence of the original proves nothing either, because
-//! every node is silent during a restart. The only thing that a copy cannot take along is the
-//! address.
+//! the same secret. A process therefore cannot prove that it is a relocated node rather than a
+//! staging copy of that node. The fact that the original does not respond proves nothing either,
+//! because no node responds during a restart. The address is the only thing that cannot be copied.
 //!
 //! For that reason a node id is bound to a peer address, and the replication layer refuses every
 //! connection that uses the id from elsewhere. A process at another address sends an
@@ -49,8 +48,8 @@ use crate::messages::addresses::{AddressClaim, ClaimVerdict};
 use crate::peers::Peers;
 use crate::timeouts::{FAILURE_TIMEOUT, QUICK_REQUEST_TIMEOUT};
 
-/// Decides at which peer address this member accepts each other node, so that a copied data
-/// directory cannot impersonate its original.
+/// Decides which peer address this member accepts for each of the other nodes. This prevents a
+/// process that was started from a copied data directory from impersonating the original node.
 pub(crate) struct PeerAddressValidator {
     context: NodeContext,
     identity: Identity,
@@ -68,8 +67,8 @@ struct GuardState {
     /// The recorded addresses of all nodes at startup. Only populated if this member itself started
     /// at a new address.
     old_addresses: BTreeMap<NodeId, String>,
-    /// The nodes that have not been located yet while the whole cluster appears to be moving to new
-    /// addresses.
+    /// If the whole cluster appears to be moving to new addresses, this holds the nodes whose new
+    /// addresses are not known yet.
     awaited: NodeSet,
 }
 
@@ -95,8 +94,8 @@ impl PeerAddressValidator {
         let topology = self.knowledge.topology();
         let mut state = self.state.lock();
         state.contacts = Some(Arc::clone(contacts));
-        // If the `join` setting lists all nodes, it already gives their new addresses, so unlisted
-        // addresses are not accepted.
+        // Accept addresses outside the `join` setting only if that setting omits some nodes. If it
+        // lists all nodes, it already contains all of their new addresses.
         if let Some(topology) = topology.filter(|it| has_moved && contacts.len() < it.nodes().len())
         {
             state.old_addresses = topology.nodes().map(|it| (it.id, it.peer.to_string())).collect();
@@ -114,8 +113,8 @@ impl PeerAddressValidator {
         )
     }
 
-    /// Records that a heartbeat was exchanged with `node`. A node that is still at its old address
-    /// shows that the cluster has not moved as a whole.
+    /// Records that a heartbeat was exchanged with `node`. If that node is still at its old
+    /// address, this rules out that the whole cluster has moved to new addresses.
     pub(crate) fn record_contact(&self, node: NodeId) {
         let mut state = self.state.lock();
         if state.awaited.remove(&node)
@@ -148,8 +147,9 @@ impl PeerAddressValidator {
                 running_at: self.context.options.peer.to_string(),
             });
         }
-        // The topology no longer records the address of a removed node, so trust its claim that it
-        // has not moved. Accepting it cannot displace a member.
+        // If a removed node claims that its address is unchanged, trust it, because the topology no
+        // longer has an address to compare with. Accepting this claim cannot displace a current
+        // member.
         let has_stayed = is_removed(&topology, node) && !claim.has_moved;
         let has_evidence = has_stayed || self.has_evidence(&topology, node, claim.peer).await;
         if has_evidence && self.bind(node, claim.peer) {
@@ -163,9 +163,9 @@ impl PeerAddressValidator {
         })
     }
 
-    /// Accepts a member that has answered at an entry of this node's `join` setting, which may be a
-    /// proxy or a service in front of it. Returns false if another process still acts as that
-    /// member.
+    /// Accepts the address claim of a member that was reached through an address in this node's
+    /// `join` setting. That address may belong to a proxy or service in front of the member.
+    /// Returns `false` if another process is still acting as that member.
     pub(crate) fn accept_contact(&self, claim: AddressClaim) -> bool {
         let node = NodeId(claim.node);
         // A member that has joined while this node was offline is not in the known topology yet.
@@ -175,8 +175,8 @@ impl PeerAddressValidator {
             && self.bind(node, claim.peer)
     }
 
-    /// Returns whether this member has independent evidence that `node` is at `peer`. If not, the
-    /// address is shown to the operator as an unconfirmed claim.
+    /// Returns whether this member has independent evidence that `node` is at the address `peer`.
+    /// If not, the address is shown to the operator as an unconfirmed claim.
     pub(crate) async fn has_evidence_of_address(
         &self,
         topology: &Topology,
@@ -191,7 +191,8 @@ impl PeerAddressValidator {
     }
 
     /// Executes `CLUSTER SET-ADDRESS` on this member and on every other member that responds. No
-    /// quorum is required, because a majority of the nodes may be waiting for confirmation.
+    /// quorum is required, because a majority of the nodes may be waiting for their new addresses
+    /// to be confirmed.
     ///
     /// # Errors
     /// Returns [`NodeError::Refused`] if the node is still running at another address, and
@@ -213,16 +214,17 @@ impl PeerAddressValidator {
         let topology = self.knowledge.topology().ok_or(NodeError::NoCluster)?;
         let request = PeerRequest::ConfirmAddress { node: node.0, peer };
         let others = topology.nodes().filter(|it| ![self.identity.node, node].contains(&it.id));
-        // Failures are ignored, because a member that misses the request learns the address from
-        // any node that it accepts. If there is no such node, it reports the unconfirmed claim in
-        // its own status.
+        // Failures are ignored, because a member that misses the request learns the new address
+        // from any peer that it already accepts. If the member has no such peer, its own status
+        // reports that a process claims an unconfirmed address.
         join_all(others.map(|other| peers.send_request(other.id, &request, QUICK_REQUEST_TIMEOUT)))
             .await;
         Ok(())
     }
 
-    /// Records that an operator has confirmed a new address. It takes effect only when a process
-    /// claims it, so that a mistyped address does not lock the node out.
+    /// Records that an operator has confirmed a new address. The address takes effect only when a
+    /// process claims to be the node at that address, so that a mistyped address does not lock the
+    /// node out.
     ///
     /// # Errors
     /// Returns [`NodeError::Topology`] if the node has never existed.
@@ -285,8 +287,9 @@ impl PeerAddressValidator {
         let contacts = {
             let state = self.state.lock();
             // Check whether the node is still known only by an old address. If it has a new one,
-            // another member has already located it. All nodes' old addresses are compared, because
-            // the topology swaps two addresses when one node takes over another's.
+            // another member has already located it. Compare against the old addresses of all
+            // nodes, not just its own, because the topology swaps the addresses of two nodes when
+            // one takes over the other's address.
             let is_awaited = state.awaited.contains(&node)
                 && state.old_addresses.values().any(|old| bound.as_ref() == Some(old));
             if known_addresses.contains(&Some(peer.to_string()))

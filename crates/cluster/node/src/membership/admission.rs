@@ -113,8 +113,8 @@ impl JoinRequestHandler<'_> {
     }
 
     /// Returns whether `node` is unresponsive, so that the cluster will eventually declare it lost.
-    /// Waits long enough for it to miss a heartbeat, because the joining node may be the same host
-    /// with a new disk, started just after the old process exited.
+    /// This waits long enough for `node` to miss a heartbeat, because it may have exited only just
+    /// now. That happens when its host is restarted with a new disk and joins as a new node.
     async fn will_be_lost(&self, node: NodeId) -> bool {
         if self.context.host.policy().lost_after.is_none() {
             return false;
@@ -160,8 +160,8 @@ impl JoinRequestHandler<'_> {
         if known.state == NodeState::Gone {
             return Ok(());
         }
-        // Decide against the latest topology, so that another node that a shard needs cannot leave
-        // concurrently.
+        // Check the removal against the latest topology. Otherwise, another node could leave at the
+        // same time, and a shard could lose a replica that it needs.
         let decide = |topology: &Topology| {
             let known = self.knowledge.lock();
             if known.is_responsive(node) {
@@ -177,8 +177,9 @@ impl JoinRequestHandler<'_> {
     }
 }
 
-/// Fails if client access has been restricted since startup, but nodes have neither a cluster
-/// secret nor TLS to authenticate each other.
+/// Fails if the server restricts client access, but the nodes have neither a cluster secret nor TLS
+/// with which to authenticate each other. This can happen if client access was restricted after
+/// startup.
 pub(crate) fn check_authenticated(context: &NodeContext) -> Result<(), NodeError> {
     let options = &context.options;
     if options.secret.is_empty() && options.tls.is_none() && context.host.restricts_clients() {
@@ -223,8 +224,8 @@ impl KnownClusterState {
         Ok(())
     }
 
-    /// Returns whether `node` has responded recently. This includes removed nodes, which keep
-    /// voting for as long as they run.
+    /// Returns whether `node` has responded recently. A removed node can also count as responsive,
+    /// because it keeps voting for as long as it runs.
     fn is_responsive(&self, node: NodeId) -> bool {
         let reachability = self.node_reachability.get(&node);
         let is_seen = !self.silent_nodes.contains(&node);
@@ -319,13 +320,14 @@ mod tests {
         let with_3_let_go = note(3, Some(CorruptionState::Goes));
         let error = can_do_without(&with_3_let_go, 1).unwrap_err();
         assert!(matches!(&error, NodeError::Later(why) if why.contains("shard 1 ")), "{error}");
-        // A node may repeat its request to leave, and a node that shares no data shard with it may
-        // leave too.
+        // A node that already has permission to leave may ask again. A second node may leave as
+        // well if the two have no data shard in common.
         can_do_without(&with_3_let_go, 3).unwrap();
         can_do_without(&note(3, None), 1).unwrap();
         can_do_without(&note(5, Some(CorruptionState::Goes)), 1).unwrap();
-        // A corrupt node that is still waiting to leave counts towards the quorum, but one of the
-        // two remaining replicas must be intact to send a snapshot.
+        // A corrupt node that is still waiting for permission to leave counts towards the quorum.
+        // However, at least one of the two remaining replicas must be intact, so that it can send a
+        // snapshot.
         can_do_without(&note(3, Some(CorruptionState::Waits)), 1).unwrap();
         let error = can_do_without(&note(2, Some(CorruptionState::Waits)), 1).unwrap_err();
         assert!(error.to_string().contains("on corrupt nodes"), "{error}");
@@ -351,7 +353,8 @@ mod tests {
         topology
             .apply(&TopologyChange::record_corruption(NodeId(3), Some(CorruptionState::Waits)))
             .unwrap();
-        // Node 3 may leave only while the removed node 1 is still responding.
+        // Node 1 has been removed. Node 3 may be removed as well, but only as long as node 1 still
+        // responds.
         corrupt.node_reachability.insert(NodeId(1), Reachability::Lost);
         corrupt.check_removable(&topology, NodeId(3)).unwrap();
         corrupt.silent_nodes.insert(NodeId(1));

@@ -1,8 +1,9 @@
 //! Asks the members of a cluster to accept this process at its peer address.
 //!
-//! A directory that starts at another address than the one it has recorded either belongs to a node
-//! that has moved, or is a copy. The process cannot know which, so it asks before it opens the
-//! store. [`addresses`](crate::membership::addresses) explains how the members decide.
+//! If a process starts at a different address from the one recorded in its data directory, then
+//! either the node has moved or the directory is a copy. The process cannot tell which, so it asks
+//! the members before it opens the store. [`addresses`](crate::membership::addresses) explains how
+//! the members decide.
 //!
 //! | answers | outcome |
 //! |---|---|
@@ -55,8 +56,8 @@ const LASTING_OBJECTION: Duration = Duration::from_secs(20);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 impl AddressClaim {
-    /// Builds the claim of a process that listens at `peer`, using `topology` to determine whether
-    /// its address has changed.
+    /// Builds the address claim for a process that listens at `peer`. The claim reports a changed
+    /// address if `topology` records a different one for the node.
     pub(crate) fn build_address_claim(
         identity: Identity,
         peer: SocketAddr,
@@ -74,11 +75,11 @@ impl AddressClaim {
     }
 
     /// Returns a message that tells the operator which two commands can resolve an unconfirmed
-    /// claim. `member` is the client address of a cluster member.
-    pub(crate) fn operator_advice(&self, member: &str) -> String {
+    /// claim. `member_address` is the client address of a cluster member.
+    pub(crate) fn operator_advice(&self, member_address: &str) -> String {
         let AddressClaim { node, peer, .. } = self;
         format!(
-            "If the node has moved, run `aryavarth cluster set-address {node} {peer} --addr {member}`. If its \
+            "If the node has moved, run `aryavarth cluster set-address {node} {peer} --addr {member_address}`. If its \
              directory is a copy, stop the process and make a separate cluster of it with `aryavarth cluster fork`"
         )
     }
@@ -122,8 +123,9 @@ pub(crate) async fn await_acceptance(
         let (from_old_address, from_others) =
             join(ask_original, broadcast_claim(options, claim, &targets)).await;
         let verdict = match from_old_address.ok().flatten() {
-            // A response from the original node overrides acceptance by another member, because
-            // that member may be a copy too.
+            // If the original node answers that this process is a duplicate, that verdict wins even
+            // if another member accepted the claim. That member may also be running on a copied
+            // data directory.
             duplicate @ Some(ClaimVerdict::Duplicate { .. }) => duplicate,
             from_old_address => from_others.or(from_old_address),
         };
@@ -173,9 +175,10 @@ pub(crate) async fn await_acceptance(
     }
 }
 
-/// Sends a claim to all addresses concurrently, and returns as soon as a member accepts it.
-/// Otherwise waits for all members, so that each can report the claim, and returns the most
-/// conclusive rejection. Ties go to the lowest address, which keeps the logged advice stable.
+/// Sends an address claim to all addresses concurrently, and returns as soon as a member accepts
+/// it. Otherwise waits for all members, so that each can report the claim, and returns the most
+/// conclusive rejection. Among equally conclusive rejections, the one from the lowest address is
+/// chosen, so that the advice in the log does not change between attempts.
 async fn broadcast_claim(
     options: &ClusterOptions,
     claim: AddressClaim,
@@ -198,9 +201,10 @@ async fn broadcast_claim(
     first.map(|(_, objection)| objection)
 }
 
-/// Sends a claim to the process at `address`. Returns `None` unless a member of the same cluster
-/// answers. If that member knows the node at another address, the process there is asked too,
-/// because only its answer proves that two processes claim to be the same node.
+/// Sends an address claim to the process at `address`. Returns `None` unless a member of the same
+/// cluster answers. If that member has a different address on record for this node, the claim is
+/// also sent to that address. Only an answer from there can prove that two processes claim to be
+/// the same node.
 ///
 /// `running_as` is the id of this node if it has started.
 pub(crate) async fn submit_claim(
@@ -239,7 +243,8 @@ async fn send(
     let answer =
         tokio::time::timeout(options.timing.scale(CLAIM_TIMEOUT), sent).await.ok()?.ok()?;
     match decode(&answer)? {
-        // A proxy or a service in the `join` setting may lead back to this process.
+        // Ignore the verdict if the reported duplicate is this process itself. A proxy or a service
+        // in the `join` setting may lead back here.
         PeerResponse::Verdict(ClaimVerdict::Duplicate { running_at })
             if running_at == claim.peer.to_string() =>
         {

@@ -4,8 +4,8 @@
 //! caught up. The stopping node therefore evaluates the other replicas by the same rules as the
 //! cluster status, but with fresh reports from the leaders. The replicas must also have every entry
 //! that was committed when shutdown was requested, because a burst of writes takes seconds to show
-//! up as replication delay. During the wait, the leaders [throttle writes](Group::announce_shutdown) so
-//! that the lagging replicas can catch up.
+//! up as replication delay. During the wait, the leaders [throttle
+//! writes](Group::announce_shutdown) so that the lagging replicas can catch up.
 //!
 //! The node waits only for replicas that are running. Otherwise it would be impossible to shut down
 //! a whole cluster.
@@ -36,8 +36,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// `LAST_INTERVAL`.
 const FIRST_INTERVAL: Duration = Duration::from_millis(10);
 const LAST_INTERVAL: Duration = Duration::from_millis(500);
-/// Shutdown delay after which a warning is logged. From then on, the wait also continues through an
-/// election or a loss of contact of up to this duration.
+/// A warning is logged once shutdown has waited this long for the other replicas. From then on, an
+/// election or a loss of contact ends the wait only if it lasts longer than this.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// Whether the other replicas of a shard can form a quorum without this node.
@@ -46,7 +46,7 @@ enum QuorumReadiness {
     Ready,
     /// The other replicas will form a quorum once the given node has caught up.
     CatchingUp(NodeId),
-    /// The leader does not respond, or too few replicas do.
+    /// The leader is not responding, or too few replicas are responding.
     Absent,
 }
 
@@ -69,11 +69,11 @@ impl GracefulStop {
         }
     }
 
-    /// Waits, for at most `MAX_WAIT`, as long as stopping this node would stall writes to a shard
-    /// until a lagging replica has caught up.
+    /// Waits until the other replicas have caught up far enough that stopping this node would not
+    /// stall writes to any shard. Gives up after `MAX_WAIT`.
     pub(crate) async fn await_other_replicas(self: &Arc<Self>) {
-        // Check all shards again after a long wait for one, because the replicas of another may
-        // have fallen behind.
+        // After a long wait for one shard, check all shards again, because the replicas of other
+        // shards may have fallen behind in the meantime.
         let waiting = async { while await_groups(self).await {} };
         if timeout(MAX_WAIT, waiting).await.is_err() {
             tracing::warn!(

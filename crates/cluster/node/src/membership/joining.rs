@@ -113,7 +113,7 @@ pub(crate) async fn listen(
 /// running.
 pub(crate) async fn listen_without_cluster(options: &ClusterOptions) -> Option<ProbeListener> {
     // This process has no identity yet. Reporting an empty `join` list prevents other processes
-    // from bootstrapping a cluster with it.
+    // from including this one when they bootstrap a cluster.
     let state = WaitingNode {
         incarnation: 0,
         client: options.client.to_string(),
@@ -130,8 +130,8 @@ pub(crate) async fn retry_until_admitted(
     members: &JoinContacts,
     listens: bool,
 ) -> Result<JoinAcceptedResponse, NodeError> {
-    // Remember more than the last logged error, because a peer with a wrong certificate alternates
-    // between two errors.
+    // Remember all logged errors rather than just the last one. A peer with a wrong certificate
+    // alternates between two errors, which would otherwise be logged repeatedly.
     let mut said = BTreeSet::new();
     for turn in 0.. {
         let Some(member) = members.at(turn) else { break };
@@ -140,8 +140,9 @@ pub(crate) async fn retry_until_admitted(
         {
             Ok(welcome) => return Ok(welcome),
             Err(error @ NodeError::Refused(_)) => return Err(error),
-            // A rejected connection is fatal only for a brand-new node. A former node may remember
-            // addresses that now belong to another cluster with a different secret.
+            // A rejected connection is fatal only for a brand-new node. A node that was a member
+            // before keeps trying, because it may remember addresses that now belong to another
+            // cluster with a different secret.
             Err(error @ NodeError::Replication(Error::Refused(_))) if replaces.is_none() => {
                 return Err(error);
             }
@@ -275,10 +276,14 @@ pub(crate) fn write_membership_files(
 
 /// Returns the peer addresses to send join requests to: all other known nodes, followed by the
 /// configured contacts in case all nodes have moved.
-pub(crate) fn rejoin_addresses(known: &Topology, node: NodeId, start: &StartupMode) -> Vec<String> {
-    let others = known.nodes().filter(|other| other.id != node);
+pub(crate) fn rejoin_addresses(
+    topology: &Topology,
+    node: NodeId,
+    startup_mode: &StartupMode,
+) -> Vec<String> {
+    let others = topology.nodes().filter(|other| other.id != node);
     let mut asked: Vec<String> = others.map(|other| other.peer.to_string()).collect();
-    for contact in start.seed_addresses() {
+    for contact in startup_mode.seed_addresses() {
         if !asked.contains(contact) {
             asked.push(contact.clone());
         }

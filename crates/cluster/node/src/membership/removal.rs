@@ -35,8 +35,8 @@ pub(crate) async fn drain(
     copies: RedundancyPolicy,
 ) -> Result<(), NodeError> {
     let node = NodeId(node);
-    // Decide against the latest topology, so that the second of two concurrent drains sees the
-    // first.
+    // Base the decision on the latest topology, so that if two drains are requested concurrently,
+    // the second one takes the first into account.
     let decide = |topology: &Topology| {
         let known = topology.node(node);
         let known = known.ok_or(aryavarth_topology::Error::UnknownNode { node })?;

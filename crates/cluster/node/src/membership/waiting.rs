@@ -123,7 +123,7 @@ impl<'n> MembershipWaiter<'n> {
     }
 
     /// Checks that this node may bootstrap the cluster. If two nodes try concurrently, the one with
-    /// the higher incarnation withdraws, and the other waits for it to do so.
+    /// the higher incarnation number withdraws, and the other waits for it to do so.
     async fn check_listed_nodes(&self) -> Result<(), NodeError> {
         let own = self.state.lock().clone();
         let deadline = Instant::now() + self.options.timing.scale(TIMEOUT);
@@ -172,11 +172,12 @@ enum Answer {
     Failed(String),
 }
 
-/// Returns the address and state of the competing node with the lowest incarnation, if any other
-/// node is trying to bootstrap.
+/// Looks for other nodes that are also trying to bootstrap a cluster. If there are any, returns the
+/// address and state of the one with the lowest incarnation number.
 ///
 /// # Errors
-/// Fails if `own` must not bootstrap a cluster even without competition.
+/// Fails if this node (`own`) must not bootstrap a cluster, regardless of whether another node is
+/// trying to.
 fn first_rival<'a>(
     own: &WaitingNode,
     answers: &'a BTreeMap<String, Answer>,
@@ -245,7 +246,8 @@ mod tests {
         }
     }
 
-    /// Returns the bootstrap decision of the node at "b", given the response from "c".
+    /// Returns whether the node at address "b" decides to bootstrap the cluster, as text. `third`
+    /// is the response that it receives from the node at address "c".
     fn decide(own: &WaitingNode, third: Answer) -> String {
         let founding = WaitingNode { is_founding: true, ..node(2) };
         let answers = [Answer::Waiting(node(1)), Answer::Waiting(founding), third];

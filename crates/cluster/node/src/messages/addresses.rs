@@ -21,15 +21,17 @@ pub enum ClaimVerdict {
     /// The member accepts that the process is the node it claims to be. The response carries the
     /// member's own identity and address, which may have changed as well.
     Accepted(AddressClaim),
-    /// The member has no evidence that the process is the node, or still receives heartbeats from
-    /// another address.
+    /// The member has no evidence that the process is the node that it claims to be, or the member
+    /// still receives that node's heartbeats from another address.
     Unconfirmed {
-        /// The peer address that the member has for the node, unless the node was removed.
+        /// The peer address that the responding member has on record for the node, or `None` if the
+        /// node was removed.
         registered: Option<String>,
-        /// The client address of the member, at which an operator can confirm the claim.
+        /// The client address of the responding member. An operator can connect to this address to
+        /// confirm the address claim.
         member: String,
     },
-    /// The responding member is itself the node that the process claims to be.
+    /// The process claims the identity of the member that is responding, so it is a duplicate.
     Duplicate {
         /// The peer address of the member.
         running_at: String,

@@ -5,11 +5,16 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-pub(super) fn serialize<S: Serializer>(bytes: &Option<Vec<u8>>, to: S) -> Result<S::Ok, S::Error> {
-    bytes.as_ref().map(|bytes| BASE64_STANDARD.encode(bytes)).serialize(to)
+pub(super) fn serialize<S: Serializer>(
+    bytes: &Option<Vec<u8>>,
+    serializer: S,
+) -> Result<S::Ok, S::Error> {
+    bytes.as_ref().map(|bytes| BASE64_STANDARD.encode(bytes)).serialize(serializer)
 }
 
-pub(super) fn deserialize<'d, D: Deserializer<'d>>(from: D) -> Result<Option<Vec<u8>>, D::Error> {
-    let text = Option::<String>::deserialize(from)?;
+pub(super) fn deserialize<'d, D: Deserializer<'d>>(
+    deserializer: D,
+) -> Result<Option<Vec<u8>>, D::Error> {
+    let text = Option::<String>::deserialize(deserializer)?;
     text.map(|text| BASE64_STANDARD.decode(text).map_err(Error::custom)).transpose()
 }

@@ -70,8 +70,8 @@ pub enum PeerRequest {
     /// Sent by a node with corrupt keys to ask the leader of the meta group for permission to leave
     /// and be replaced.
     MayGo,
-    /// Tells the leader of the meta group that a node that had permission to leave is staying after
-    /// all.
+    /// Tells the leader of the meta group that a node is staying in the cluster, even though it was
+    /// given permission to leave.
     Stays,
     /// Asks whether the receiving node is healthy enough to become a leader.
     Health,
@@ -170,7 +170,8 @@ pub struct WaitingNode {
     pub client: String,
     /// The peer addresses in the waiting node's `join` setting.
     pub listed: BTreeSet<String>,
-    /// Whether the node's store contains keys from running as a standalone server.
+    /// Whether the node's store contains keys that were written while it ran as a standalone
+    /// server.
     pub has_keys: bool,
     /// Whether the node is about to bootstrap a cluster.
     pub is_founding: bool,
@@ -183,8 +184,8 @@ pub struct ReplacedNode {
     /// The incarnation number that identifies the corrupt node's data directory.
     pub incarnation: u64,
     pub cluster: u64,
-    /// Whether the corrupt node's directory records a peer address different from the one that its
-    /// replacement uses.
+    /// Whether the replacement node uses a different peer address from the one recorded in the
+    /// corrupt node's data directory.
     #[serde(default)]
     pub has_moved: bool,
 }
@@ -299,15 +300,15 @@ pub struct Heartbeat {
     pub loses_large_packets: bool,
     #[serde(skip_serializing_if = "SearchState::is_ready")]
     pub search: SearchState,
-    /// The nodes whose heartbeats are overdue at the sender, which asks the receiver to relay them.
-    /// Only set by voters of the meta group.
+    /// The nodes from which the sender has not received a heartbeat in time. The sender asks the
+    /// receiver to relay their heartbeats. Only voters of the meta group set this field.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub overdue: BTreeSet<u64>,
     /// The nodes in `overdue` that the sender knows to be running, although their heartbeats do not
     /// reach it directly.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub cut_off_from: BTreeSet<u64>,
-    /// The nodes that the sender fails to probe, with the cause of each failure.
+    /// The nodes for which the sender's connection probes fail, with the cause of each failure.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub probes: BTreeMap<u64, UnreachableCause>,
     /// The fingerprints of the sender's cluster secrets, in the order of its secret file.
@@ -316,8 +317,8 @@ pub struct Heartbeat {
     /// The sender's TLS certificates that have expired or are overdue for renewal.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub certificates: Vec<ExpiringCertificate>,
-    /// Whether the sender needs the cluster summary relayed, because it gets no response from the
-    /// leader of the meta group.
+    /// Whether the sender needs another node to relay the cluster summary, because the leader of
+    /// the meta group is not responding to it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_summary: bool,
     /// The shards whose replicas have stopped on the sender, with the reason for each.
@@ -344,7 +345,8 @@ pub struct Heartbeat {
     /// The reason why the sender's backup is failing or stale, if it is.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup_problem: Option<String>,
-    /// Why the node, which is alone in its cluster, appears to belong to another cluster.
+    /// The evidence, if any, that the sender really belongs to another cluster. This applies only
+    /// while the sender is the sole member of its own cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub second_cluster: Option<String>,
 }
@@ -407,13 +409,15 @@ pub struct LeaderReport {
     pub usage: Option<Usage>,
     /// The number of log entries by which each member lags behind the leader.
     pub lag: BTreeMap<u64, u64>,
-    /// Milliseconds since each member last responded. A member that has never responded is omitted
-    /// at first, and later measured from the election or from when it was added. Values too small
-    /// to affect any decision are reported as 0, so that the report of an unchanged group stays
-    /// identical.
+    /// Milliseconds since each member last responded.
+    ///
+    /// A member that has never responded is omitted at first. Later, its silence is measured from
+    /// the leader's election or from when the member was added. Values that are too small to affect
+    /// any decision are reported as 0, so that the report stays the same as long as the group does
+    /// not change.
     pub silence_ms: BTreeMap<u64, u64>,
-    /// The replication delay, in milliseconds, of each member that lags too far to stand in for
-    /// another.
+    /// The replication delay of each lagging member, in milliseconds. A member is listed only if it
+    /// is too far behind to take the place of another member.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub behind_ms: BTreeMap<u64, u64>,
     /// The members that respond, but lack entries because their disks had no room for them.
@@ -427,8 +431,9 @@ pub struct LeaderReport {
 }
 
 impl LeaderReport {
-    /// Returns whether a follower has acknowledged any entry to this leader. Until it does, its lag
-    /// covers all entries from 0 to `last`.
+    /// Returns whether a follower has acknowledged any entry to this leader. This is inferred from
+    /// the lag: a follower that has acknowledged nothing is reported as missing all entries from 0
+    /// to `last`.
     pub(crate) fn has_acknowledged(&self, node: u64) -> bool {
         self.lag.get(&node).zip(self.last).is_some_and(|(lag, last)| *lag <= last)
     }
@@ -516,8 +521,8 @@ pub struct HeartbeatResponse {
     /// themselves.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub sentinels: Vec<(u64, String)>,
-    /// The latest heartbeats of the nodes that the requester reported as overdue, or of all nodes
-    /// for `CLUSTER STATUS`.
+    /// The latest heartbeat of each node that the requester reported as overdue. A response for
+    /// `CLUSTER STATUS` includes the heartbeats of all nodes.
     #[serde(rename = "heard")]
     pub heartbeats: Vec<(u64, Heartbeat)>,
     /// A reading of the responding node's clocks.
@@ -529,8 +534,8 @@ pub struct HeartbeatResponse {
     /// The `(node, shard)` pairs of new replicas that have stopped making progress. Used by
     /// `CLUSTER STATUS`.
     pub stalled: Vec<(u64, u16)>,
-    /// The addresses of processes that claim to be a node and await confirmation, for
-    /// `CLUSTER STATUS`.
+    /// The addresses of processes whose claim to a node's identity has not been confirmed yet. Used
+    /// by `CLUSTER STATUS`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub claimants: Vec<(u64, String)>,
     /// A summary of the cluster's state. Only set by the leader of the meta group.
@@ -539,8 +544,8 @@ pub struct HeartbeatResponse {
     /// leader of the meta group.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub relayed_summary: Option<HealthSummary>,
-    /// The sequence number of the heartbeat from which the responding node has cached the sender's
-    /// leader reports. The sender may omit the reports until they change.
+    /// The sequence number of the heartbeat whose leader reports the responding node has cached.
+    /// The heartbeat's sender may omit these reports from later heartbeats until they change.
     pub led_as_in: Option<u64>,
     /// How long the sender may wait before its next heartbeat to the responding node, in
     /// milliseconds.
@@ -586,7 +591,7 @@ impl From<PeerReachability> for Reachability {
 pub struct PlacementCommand {
     /// The Raft term of the meta group leader that issued the order.
     pub meta_term: u64,
-    /// The epoch of the topology on which the order is based.
+    /// The epoch of the topology on which this placement command is based.
     pub epoch: u64,
     /// The Raft term that the shard's leader is expected to be in.
     pub term: u64,
@@ -606,7 +611,7 @@ pub enum PlacementAction {
     /// Moves some slots of the shard to a new one.
     Split {
         shard: u16,
-        /// The new shard.
+        /// The shard that the split creates.
         into: u16,
     },
     /// Transfers the leadership of the shard.
@@ -642,7 +647,8 @@ pub enum AdminRequest {
     RemoveForced(u64),
     /// Removes a node that is permanently offline.
     RemoveLost(u64),
-    /// Transfers the leadership of one shard, or of all shards with a replica on the node.
+    /// Makes node `to` the leader of `shard`. If `shard` is `None`, this applies to every shard
+    /// that has a replica on that node.
     Transfer { shard: Option<u16>, to: u64 },
     /// Transfers the leadership of a shard from node `from` to any eligible voter, and unpins the
     /// leader.
@@ -680,8 +686,8 @@ pub fn decode<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Option<T> {
 }
 
 /// Builds a response stating that forwarded client requests had no effect and can be retried.
-pub fn encode_retry_response(why: &str) -> Bytes {
-    encode(&PeerResponse::Later(why.to_owned()))
+pub fn encode_retry_response(reason: &str) -> Bytes {
+    encode(&PeerResponse::Later(reason.to_owned()))
 }
 
 /// Returns the reason if `response` says that the forwarded client requests had no effect and can
@@ -697,8 +703,8 @@ pub fn decode_retry_reason(response: &[u8]) -> Option<String> {
 /// information.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct ViewDigests {
-    /// A hash of the terms of all Raft groups. The terms suffice because each has at most one
-    /// leader.
+    /// A hash of the terms of all Raft groups. This is enough to detect leader changes, because
+    /// each term has at most one leader.
     pub leaders: u64,
     pub reachability: u64,
 }
@@ -722,14 +728,15 @@ pub struct NodeLogProgress {
     pub is_running: bool,
     /// Whether the node has the only replica of a shard.
     pub is_alone: bool,
-    /// If the cluster was recovered without the node, the cluster id and the ids of all excluded
-    /// nodes.
+    /// Set if the node was excluded when the cluster was recovered. Holds the cluster id and the
+    /// ids of all excluded nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub excluded_from: Option<(u64, BTreeSet<u64>)>,
 }
 
 /// Returns the message of an error without the advice to retry. The response variant already
-/// conveys that, and only the node that replies to the user appends the advice.
+/// indicates that the request can be retried, and only the node that replies to the user appends
+/// the advice.
 pub(crate) fn message_without_retry_hint(error: &NodeError) -> String {
     match error {
         NodeError::Later(why) => why.clone(),

@@ -13,7 +13,7 @@ pub(crate) type TermAndIndex = (u64, u64);
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum RecoveryRequest {
     Report,
-    /// Asks the receiver to confirm that none of these nodes responds to it.
+    /// Asks the receiver to confirm that it cannot reach any of these nodes.
     CheckSilent(BTreeSet<u64>),
     Exclude(BTreeSet<u64>),
     /// Asks the leader of the meta group to record the excluded nodes in the topology, and to
@@ -58,8 +58,9 @@ pub struct SurvivorReport {
 pub struct SurvivingReplica {
     /// The replica's last log entry, or `None` if it has not received its first snapshot.
     pub last: Option<TermAndIndex>,
-    /// If set, the replica's data is partly ahead of its log: an installed snapshot may reflect
-    /// entries up to this index that the log does not contain yet.
+    /// Set if an installed snapshot has put the replica's data partly ahead of its log. The data
+    /// may include the effects of entries up to this index, although the log does not contain them
+    /// yet.
     pub horizon: Option<u64>,
     pub voter_sets: Vec<BTreeSet<u64>>,
     pub split_off: BTreeSet<u16>,
@@ -93,7 +94,8 @@ pub struct RecoveryNotice {
     /// was run on copied data directories.
     #[serde(default)]
     pub survivors: BTreeMap<u64, (u64, SocketAddr)>,
-    /// Whether the recovery was run at an address that the cluster had not recorded.
+    /// Whether the node that ran the recovery had a different address from the one that the cluster
+    /// had recorded for it.
     #[serde(default)]
     pub was_run_elsewhere: bool,
 }

@@ -89,8 +89,9 @@ async fn act(
     }
 }
 
-/// Waits until `node` has created a Raft group for the shard and promises to keep it. A learner
-/// must not discard entries that may later be counted as replicated.
+/// Waits until `node` has created its replica of the shard's Raft group and has promised to keep
+/// that replica. The promise is needed because a learner must not discard entries that the leader
+/// may later count as replicated.
 async fn wait_until_prepared(
     service: &PlacementService,
     node: NodeId,
@@ -116,15 +117,15 @@ async fn wait_until_prepared(
     }
 }
 
-/// Confirms that this node has a Raft group for `shard`, which it keeps for as long as the topology
-/// assigns it a replica.
+/// Confirms that this node has a Raft group for `shard`. The node keeps the group for as long as
+/// the topology places a replica of the shard on this node.
 pub(crate) async fn confirm_replica_prepared(
     service: &PlacementService,
     shard: ShardId,
     epoch: u64,
 ) -> PeerResponse {
-    // The lock prevents the group from being dropped during this check. Afterwards it is kept
-    // because the topology assigns it to this node.
+    // Hold the lock so that the Raft group cannot be dropped during this check. Once the check has
+    // passed, the group is safe without the lock, because the topology assigns it to this node.
     let Ok(_keeping) = tokio::time::timeout(
         service.knowledge.timing().scale(QUICK_REQUEST_TIMEOUT) / 2,
         service.replicas.lock_changes(),
@@ -151,7 +152,8 @@ pub(crate) async fn confirm_replica_prepared(
     }
 }
 
-/// A guard that marks an order as in progress, so that each shard executes only one at a time.
+/// A guard that marks a shard as executing an order from the reconciler, so that each shard
+/// executes only one order at a time.
 struct RunningOrderGuard {
     service: Arc<PlacementService>,
     shard: ShardId,

@@ -48,8 +48,8 @@ use crate::timeouts::{FAILURE_TIMEOUT, MAJORITY_TIMEOUT, QUICK_REQUEST_TIMEOUT};
 const INTERVAL: Duration = Duration::from_millis(200);
 /// Minimum interval between reconciliation passes.
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
-/// Delay, multiplied by the number of Raft groups, before a pass is repeated even though its inputs
-/// are unchanged.
+/// If its inputs have not changed, the reconciler waits this long for each Raft group before it
+/// runs another pass.
 const PAUSE_PER_GROUP: Duration = Duration::from_millis(10);
 /// How long the reconciler skips a shard after one of its steps has failed.
 const FAILED_STEP_BACKOFF: Duration = Duration::from_secs(2);
@@ -65,14 +65,15 @@ const MAX_STEPS_PER_WAKEUP: usize = 256;
 struct MetaLeadership {
     term: u64,
     since: Instant,
-    /// The shards to skip, each either until a deadline or (`None`) until its in-flight order
-    /// completes.
+    /// The shards that the reconciler currently skips. Each is skipped until the given deadline or,
+    /// if that is `None`, until its in-flight placement order completes.
     away: Arc<Mutex<BTreeMap<ShardId, Option<Instant>>>>,
     /// The leader of each shard as of the previous pass.
     leaders: BTreeMap<ShardId, NodeId>,
     /// The target node of each leadership transfer that has been ordered but has not completed yet.
     ordered: BTreeMap<ShardId, NodeId>,
-    /// When the last unplanned leader change was seen, or initially when this node was elected.
+    /// The time of the most recent unplanned change of a shard's leader. Until there is one, this
+    /// is the time at which this node became the leader of the meta group.
     elected: Instant,
     usage: ShardUsageMonitor,
     /// The inputs and time of the previous pass, if it found nothing to do.
@@ -93,7 +94,7 @@ struct Inputs {
 type LatestReports = BTreeMap<ShardId, (NodeId, LeaderReport)>;
 
 enum PassOutcome {
-    /// The pass took a step, so another pass should follow immediately.
+    /// The reconciler performed a step in this pass, so it should run another pass immediately.
     Again,
     Nothing,
 }
@@ -238,9 +239,9 @@ fn address_or_zone_change(
             client: client.clone(),
             peer: peer.clone(),
         };
-        // The topology allows two nodes to swap addresses only if both the new client address and
-        // the new peer address belong to the other node. Otherwise, the two addresses must be
-        // changed separately.
+        // Try changing both addresses at once, and then each one separately. The topology lets two
+        // nodes swap addresses in a single change only if the new client address and the new peer
+        // address both belong to the other node.
         let changes = if (&node.client, &node.peer) != (&client, &peer) {
             vec![set(&client, &peer), set(&client, &node.peer), set(&node.client, &peer)]
         } else if node.zone != zone {
@@ -248,8 +249,9 @@ fn address_or_zone_change(
         } else {
             return None;
         };
-        // A conflict between two live nodes that report the same address cannot be resolved here.
-        // In any other case, the address's previous owner has moved or is gone.
+        // Skip the change if another live node reports the same address, because that conflict
+        // cannot be resolved here. Otherwise the address is free to use, since its previous owner
+        // has moved or is gone.
         let mut others =
             known.last_seen.heartbeats().filter(|(other, _)| *other != id && is_seen(*other));
         if others.any(|(_, other)| other.client == heartbeat.client || other.peer == heartbeat.peer)
@@ -341,9 +343,9 @@ impl MetaLeadership {
         }
     }
 
-    /// Returns whether the leadership of `shard` may be transferred now. A transfer purely for
-    /// balancing requires that no order is in flight, the target has been online for a while and
-    /// there was no recent election.
+    /// Returns whether the leadership of `shard` may be transferred now. If the only purpose is
+    /// load balancing, three conditions apply: no placement action is in progress, the target has
+    /// been online for a while, and there has been no recent election.
     fn may_transfer_leadership(
         &self,
         service: &PlacementService,
@@ -455,7 +457,8 @@ impl MetaLeadership {
         (observed, seen)
     }
 
-    /// Sends the order for `step` in the background, and skips its shard until the order completes.
+    /// Sends the order for `step` to the shard's leader in the background. The reconciler skips
+    /// that shard until the order has completed.
     fn give_order(
         &self,
         service: &Arc<PlacementService>,
@@ -534,7 +537,8 @@ fn action(topology: &Topology, step: ReconcileStep) -> Result<Option<PlacementAc
     }))
 }
 
-/// Describes an order to `leader` for the log of a replicated server.
+/// Formats a placement order that is sent to `leader` as a log message, in the wording used for a
+/// replicated server.
 fn describe_for_replicated(action: &PlacementAction, leader: NodeId) -> String {
     match action {
         PlacementAction::AddLearner { node, .. } => format!("copying the data to node {node}"),
@@ -547,8 +551,8 @@ fn describe_for_replicated(action: &PlacementAction, leader: NodeId) -> String {
         PlacementAction::Transfer { to, .. } => {
             format!("moving leadership from node {leader} to node {to}")
         }
-        // A node may still have the old mode while the server is being converted into a sharded
-        // cluster.
+        // A replicated server does not split shards. However, a node may still be in replicated
+        // mode while the server is being converted into a sharded cluster.
         PlacementAction::Split { into, .. } => format!("splitting off shard {into}"),
     }
 }

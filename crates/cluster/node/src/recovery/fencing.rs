@@ -36,7 +36,7 @@ use crate::recovery::service::{LOST_NODE_TIMEOUT, RecoveryService};
 /// Interval at which the recovery notice is resent to each address.
 const INTERVAL: Timeout = Timeout::from_secs(2);
 
-/// Returns the nodes that a topology does not exclude.
+/// Returns the nodes in `topology` that have not been excluded from the cluster.
 fn members(topology: &Topology) -> impl Iterator<Item = &Node> {
     let excluded = exclusion::excluded_nodes(topology);
     topology.nodes().filter(move |node| !excluded.contains(&node.id))
@@ -98,8 +98,8 @@ pub(crate) struct FencingTask {
     /// The peer addresses of lost nodes, either recorded in the topology or reported by other lost
     /// nodes.
     addresses: BTreeSet<String>,
-    /// The peer addresses that the operator configured. A host name among them can locate a lost
-    /// node that has moved.
+    /// The peer addresses that the operator configured. If one of them is a host name, it may
+    /// resolve to the new address of a lost node that has moved.
     contacts: VecDeque<String>,
 }
 
@@ -124,17 +124,17 @@ impl FencingTask {
             let further = self.notify_all(&topology).await;
             self.addresses.extend(further);
             if self.addresses != logged {
-                // Persist the new addresses before the next notice, because the nodes that reported
-                // them will then shut down.
+                // Persist the new addresses before sending the next recovery notice, because that
+                // notice shuts down the nodes that reported the addresses.
                 self.persist_addresses(&topology).await;
                 self.notify_all(&topology).await;
             }
         }
     }
 
-    /// Returns whether this node sends recovery notices. In a small cluster every node does,
-    /// because the single voter of a recovered meta group may fail while other survivors keep
-    /// serving.
+    /// Returns whether this node is responsible for sending recovery notices. Normally the meta
+    /// group's voters send them, but in a small cluster every node does. A recovered meta group has
+    /// only one voter, which could fail while the other surviving nodes keep serving.
     fn is_sender(&self, topology: &Topology) -> bool {
         topology.nodes_in_state(NodeState::Active).len() <= MAX_VOTERS
             || is_meta_voter(&self.service.knowledge.lock(), self.service.knowledge.id())
@@ -159,8 +159,9 @@ impl FencingTask {
             addresses: self.addresses.clone(),
         }));
         let mut targets = self.addresses.clone();
-        // Try only one configured contact per round, because most are members and a single lost
-        // node reports all the others.
+        // Try only one of the configured contact addresses per round. Most of them belong to
+        // current members, and reaching a single lost node is enough because it reports the
+        // addresses of all the others.
         if let Some(contact) = self.contacts.pop_front() {
             targets.insert(contact.clone());
             self.contacts.push_back(contact);
@@ -194,8 +195,8 @@ impl FencingTask {
             tokio::time::timeout(timeout, self.service.meta_client.send_to_leader(request)).await;
     }
 
-    /// Sends a notice without identifying as a node, because regular node connections cannot reach
-    /// an excluded node.
+    /// Sends a recovery notice over a connection that does not claim cluster membership, because
+    /// regular connections between members cannot reach an excluded node.
     async fn send(&self, address: &str, notice: Bytes) -> Result<Bytes, Error> {
         let options = &self.service.context.options;
         let Identity { node, incarnation, .. } = self.service.identity;

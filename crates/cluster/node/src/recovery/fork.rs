@@ -78,8 +78,9 @@ struct Directory {
 
 type Directories = BTreeMap<NodeId, Directory>;
 
-/// Rewrites the directories of stopped nodes, so that they form a new cluster that shares nothing
-/// but its data, users and settings with the original. `options` are used to open the stores.
+/// Rewrites the data directories of stopped nodes so that the nodes form a new, independent
+/// cluster. The new cluster inherits only the data, users and settings of the original. `options`
+/// are used to open the stores.
 ///
 /// # Errors
 /// Returns [`NodeError::Refused`] if the directories do not belong together or lack a shard, and
@@ -136,8 +137,8 @@ fn open_all(data_dirs: &[DataDir], options: &Options) -> Result<Directories, Nod
 /// Returns the id of the cluster to which all directories belong.
 fn common_origin(directories: &Directories) -> Result<ClusterId, NodeError> {
     let first = directories.values().next().ok_or_else(|| refusal("no directory was named"))?;
-    // The cluster ids also all match if an earlier fork was interrupted while removing its marker
-    // files.
+    // Normally all directories have the same cluster ID. That is also true if an earlier fork was
+    // interrupted while it was removing its marker files.
     if directories.values().all(|other| other.cluster == first.cluster) {
         return Ok(first.cluster);
     }
@@ -183,8 +184,8 @@ fn choose_replicas(
     RecoveryPlan::with_scope(topology.shards(), survivors, RecoveryScope::All)
 }
 
-/// Checks that all directories belong to members, and that each shard has a usable replica among
-/// them. The error says what the operator must change.
+/// Checks that every directory belongs to a member of the cluster, and that the directories
+/// together contain a usable replica of each shard. The error says what the operator must change.
 fn check_complete(
     directories: &Directories,
     topology: &Topology,
@@ -201,7 +202,8 @@ fn check_complete(
     let inconsistent = plan.inconsistent_shards();
     for (&shard, &(_, source)) in plan.groups.iter().filter(|(shard, _)| **shard != META_GROUP.0) {
         let voters = topology.replicas(ShardId(shard)).map(|group| &group.voters);
-        // The replica on a node that has left the group may be arbitrarily old.
+        // Require the directory of at least one current voter, because the replica on a node that
+        // has left the group may be arbitrarily old.
         let has_voter =
             voters.is_none_or(|it| it.iter().any(|voter| directories.contains_key(voter)));
         if source != RecoverySource::Replica || !has_voter || inconsistent.contains(&shard) {
@@ -222,7 +224,8 @@ fn check_complete(
 }
 
 /// Applies the entire log of each chosen replica, because any entry may have been acknowledged to a
-/// client. Applying entries can change the topology and the recovery plan, so both are returned.
+/// client. Returns the resulting topology and recovery plan, which the applied entries may have
+/// changed.
 fn apply_logs(
     directories: &Directories,
     mut plan: RecoveryPlan,
@@ -289,7 +292,8 @@ fn forked_topology(
     Ok(topology)
 }
 
-/// Makes each chosen replica the only member of its group. The meta group gets the new topology.
+/// Restarts each Raft group with the replica chosen by `plan` as its only member. Also writes the
+/// new topology to the meta group.
 fn restart_groups(
     directories: &Directories,
     topology: &Topology,
@@ -312,8 +316,8 @@ fn restart_groups(
             base: EntryId::new(order.base.0, order.base.1),
             member: (node, address),
             later: order.later.into_iter().map(ShardId).collect(),
-            // No shard needs to inherit keys from this one, because each has its own replica. No
-            // group is therefore left waiting for a lost node.
+            // Every shard in a fork has its own replica, so no shard needs to inherit keys from
+            // this one. As a result, no group is left waiting for a lost node.
             heirs: BTreeSet::new(),
             lost: topology.next_node_id(),
             effects,
@@ -331,9 +335,9 @@ impl Directory {
                 "{name} is not the directory of a node, because it has no cluster.toml"
             )));
         };
-        // A volume snapshot that was started by mistake may have been marked for replacement as a
-        // rolled-back disk. Use its former identity, because the store stays intact until the
-        // cluster approves the replacement.
+        // If a node was started from this volume snapshot by mistake, it may have detected a disk
+        // rollback and marked itself for replacement. Its former identity can still be used,
+        // because the store stays intact until the cluster approves the replacement.
         let identity_file =
             replacement::identity_before_replacement(identity_file).unwrap_or(identity_file);
         let MembershipPhase::Member { cluster, node, shards: sharding, replicas } =
@@ -345,8 +349,8 @@ impl Directory {
             return Err(refusal(&format!("{name} has a corrupt store: leave it out")));
         }
         let options = options.clone().disk(Arc::clone(data_dir.disk())).create(Create::Never);
-        // Use cluster time, so that the clock of the machine running the fork cannot expire any
-        // keys.
+        // Open the store with the cluster's timekeeper, so that no keys expire according to the
+        // local clock of the machine that runs the fork.
         let store =
             KvStore::open_with(data_dir.directory(), options.timekeeper(Timekeeper::Cluster))?;
         let slots = Arc::<SlotOwners>::default();

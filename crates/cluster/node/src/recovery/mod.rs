@@ -52,8 +52,9 @@ use crate::recovery::service::{LOST_NODE_TIMEOUT, RecoveryService};
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How long a surviving node may take to execute one recovery step.
 const STEP_TIMEOUT: Timeout = Timeout::from_secs(120);
-/// Number of seemingly unassigned node ids that are also excluded when the meta group is recovered,
-/// because its lost majority may have admitted nodes that no survivor knows about.
+/// Number of additional, apparently unused node IDs that a recovery of the meta group excludes from
+/// the cluster. The lost majority may have assigned these IDs to new nodes that no survivor knows
+/// about.
 const UNKNOWN_NODES: u64 = 100;
 /// Maximum number of rounds in one recovery. Up to three are normally needed: one for groups with
 /// surviving replicas, one for groups split off from those, and one for groups with no data left.
@@ -131,8 +132,8 @@ fn nothing_to_recover(topology: &Topology) -> NodeError {
     ))
 }
 
-/// Collects a report from every node that responds. Contacts all nodes in the newest topology that
-/// any of them knows, as well as removed nodes that are still running.
+/// Collects a report from every node that responds. The nodes to contact are taken from the newest
+/// topology known to any responding node. Removed nodes that are still running are contacted too.
 async fn find_survivors(
     service: &Arc<RecoveryService>,
 ) -> Result<(Arc<Topology>, Survivors), NodeError> {
@@ -210,8 +211,8 @@ async fn execute(
     }
     let mut recovered = BTreeSet::new();
     for _ in 0..MAX_ROUNDS {
-        // Fetch the reports again, because lost nodes could still change the replicas until they
-        // were excluded.
+        // Fetch the survivors' reports again. The earlier ones may be stale, because the lost nodes
+        // were able to modify the replicas up to the moment they were excluded.
         let survivors = reports(service, nodes).await?;
         let topology = service.knowledge.topology().ok_or(NodeError::NoCluster)?;
         let mut plan = RecoveryPlan::new(topology.shards(), survivors)?;

@@ -17,7 +17,8 @@ pub(super) type Survivors = BTreeMap<u64, SurvivorReport>;
 pub(super) enum RecoverySource {
     /// The keys come from the group's [best](RecoveryPlan::best) surviving replica.
     Replica,
-    /// The keys come from a replica of the given parent shard that predates the split.
+    /// The keys are recovered from a replica of the given parent shard, which still holds them
+    /// because it predates the split.
     Parent(u16),
     Nothing,
 }
@@ -35,7 +36,8 @@ pub(super) struct RecoveryPlan {
     survivors: Survivors,
     /// All known shards, including any from splits that the topology does not record yet.
     shards: ShardMap,
-    /// The groups to recover, each with the node on which it restarts and the source of its keys.
+    /// The Raft groups to recover. Each maps to the node on which the group will restart, and to
+    /// the source of the group's keys.
     pub groups: BTreeMap<u16, (u64, RecoverySource)>,
 }
 
@@ -43,7 +45,8 @@ impl RecoveryPlan {
     /// Plans the recovery of all groups that have lost their quorum.
     ///
     /// # Errors
-    /// Returns [`NodeError::Later`] while a group that has a quorum has yet to apply a split.
+    /// Returns [`NodeError::Later`] if a group that still has its quorum has not yet applied a
+    /// split.
     pub fn new(shards: ShardMap, survivors: Survivors) -> Result<RecoveryPlan, NodeError> {
         RecoveryPlan::with_scope(shards, survivors, RecoveryScope::WithoutMajority)
     }
@@ -98,9 +101,9 @@ impl RecoveryPlan {
 
     /// Returns the replica to recover from, which is normally the most up to date.
     ///
-    /// That replica may be inconsistent, because a snapshot can partly reflect the next N entries
-    /// that are not in its log yet. A consistent replica is then preferred, unless it is more than
-    /// N entries behind or has missed a split.
+    /// That replica may be inconsistent if it was installed from a snapshot, because its data can
+    /// then partly reflect N later entries that are not in its log yet. In that case a consistent
+    /// replica is preferred, unless it is more than N entries behind or has missed a split.
     fn best(&self, shard: u16) -> Option<(u64, &SurvivingReplica)> {
         let (node, newest) = self.newest(shard)?;
         let Some(horizon) = newest.horizon else { return Some((node, newest)) };
@@ -123,7 +126,7 @@ impl RecoveryPlan {
     }
 
     /// Returns whether a replica of `parent` still contains the keys of `shard`, because it has not
-    /// applied that split.
+    /// yet applied the split that created `shard`.
     fn covers(&self, parent: u16, replica: &SurvivingReplica, shard: u16) -> bool {
         let end = replica.split_off.first().copied().unwrap_or(u16::MAX);
         self.can_split(parent) && replica.last.is_some() && parent < shard && shard < end
@@ -146,9 +149,9 @@ impl RecoveryPlan {
         free.cycle().nth(shard.into()).map(|(node, _)| (*node, RecoverySource::Nothing))
     }
 
-    /// Returns the restart orders that can be executed now, each with its target node. The meta
-    /// group comes first. Shards without data are deferred, because applying other shards' logs may
-    /// still split them off.
+    /// Returns the forced restart commands that can be executed now, each with its target node. The
+    /// meta group comes first. Shards without data are deferred, because they may still be created
+    /// by a split when another shard's log is applied.
     pub fn restart_commands(&self) -> Vec<(u64, ForcedRestartCommand)> {
         let has_data = self.groups.values().any(|(_, source)| *source == RecoverySource::Replica);
         let due = self.groups.iter().filter(|(shard, (_, source))| match source {
@@ -190,14 +193,14 @@ impl RecoveryPlan {
         self.shards.groups().any(|known| known.0 == shard) && !self.groups.contains_key(&shard)
     }
 
-    /// Removes groups that have appeared since the `earlier` plan, unless one of their voters is
-    /// `lost`. Such groups were created by a concurrent split, and the surviving nodes may be about
-    /// to create their replicas.
-    pub fn skip_new_groups(&mut self, earlier: &RecoveryPlan, lost: &BTreeSet<u64>) {
+    /// Removes groups that have appeared since the `earlier` plan, unless one of their voters is in
+    /// `lost_nodes`. Such groups were created by a concurrent split, and the surviving nodes may be
+    /// about to create their replicas.
+    pub fn skip_new_groups(&mut self, earlier: &RecoveryPlan, lost_nodes: &BTreeSet<u64>) {
         let mut groups = std::mem::take(&mut self.groups);
         groups.retain(|shard, _| {
             let mut voter_sets = self.replicas(*shard).flat_map(|(_, it)| &it.voter_sets);
-            earlier.groups.contains_key(shard) || voter_sets.any(|it| !it.is_disjoint(lost))
+            earlier.groups.contains_key(shard) || voter_sets.any(|it| !it.is_disjoint(lost_nodes))
         });
         self.groups = groups;
     }
@@ -267,8 +270,8 @@ mod tests {
     use super::*;
     use crate::messages::recovery::TermAndIndex;
 
-    /// Returns the restart order for shard 1, given the last log entries of its replicas on nodes
-    /// 1, 2 and so on.
+    /// Returns the forced restart command that recovery plans for shard 1. `ends` holds the last
+    /// log entry of each replica, starting with the replica on node 1.
     fn order(
         voter_sets: &[&[u64]],
         ends: &[Option<TermAndIndex>],

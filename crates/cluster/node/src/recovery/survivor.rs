@@ -43,8 +43,8 @@ pub(crate) async fn handle_recovery_request(
             }
             service.meta.broadcast_topology().await;
         }
-        // Run the restart in a separate task, so that a dropped connection cannot cause the group
-        // to be reopened while it is being rewritten.
+        // Run the restart in a separate task, so that it is not cancelled if the connection drops.
+        // Otherwise the group could be reopened while it is still being rewritten.
         RecoveryRequest::Force(order, readmitted) => {
             spawn(force(Arc::clone(service), order, readmitted)).await.map_err(|error| {
                 NodeError::System { operation: "recover a replica", detail: error.to_string() }

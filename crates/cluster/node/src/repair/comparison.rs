@@ -36,7 +36,7 @@ use crate::repair::service::RepairService;
 use crate::tasks::{run_blocking, spawn};
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// No shard is compared more often than this, whatever the scrub period.
+/// Minimum interval between two comparisons of a shard's replicas, regardless of the scrub period.
 const MIN_PERIOD: Duration = Duration::from_secs(5);
 /// Maximum delay before a shard is compared again after its replicas disagreed without a majority.
 const DISPUTE_DELAY: Duration = Duration::from_secs(600);
@@ -50,8 +50,8 @@ const PART_BYTES: u64 = 256 << 20;
 pub(crate) struct ReplicaComparer {
     service: Arc<RepairService>,
     period: Option<Duration>,
-    /// The time slot up to which each shard has been compared. A scrub period consists of
-    /// [`ShardFraction::WHOLE`] slots.
+    /// The time slot up to which each shard's replicas have been compared. A scrub period is
+    /// divided into [`ShardFraction::WHOLE`] time slots.
     turns: BTreeMap<ShardId, u64>,
     /// Shards whose next comparison is postponed until the given time, or until their divergence
     /// state changes.
@@ -142,7 +142,8 @@ impl ReplicaComparer {
             *done = due;
             return Ok(());
         }
-        // Skip whole missed periods, so that catching up compares each part only once.
+        // If entire comparison cycles were missed, skip them, so that each part of the shard is
+        // compared only once while catching up.
         *done += (due - *done - 1) / ShardFraction::WHOLE * ShardFraction::WHOLE;
         let start = *done % ShardFraction::WHOLE;
         let end = (start + 1).next_multiple_of(width);
@@ -172,8 +173,9 @@ impl ReplicaComparer {
             outcome.add(compare(service, group, ShardFraction(start..start + width)).await?);
         }
         let state = outcome.disputed.map(|_| ReplicaDivergence::Disputed);
-        // Whether the replicas disagree without a majority can only be decided if all voters
-        // respond. A missing voter might break the tie, or might be the one that differs.
+        // All voters must respond before we can decide whether the replicas are in dispute, meaning
+        // that they differ and no version has a majority. A missing voter might break the tie, or
+        // might be the one whose replica differs.
         let needs_all = state.is_some() || known == ReplicaDivergence::Disputed;
         if outcome.outvoted.contains(&node.0)
             || outcome.absent.contains(&node.0)
@@ -204,7 +206,8 @@ impl ReplicaComparer {
     }
 }
 
-/// Compares this node's replica with those of a majority, and repairs what differs.
+/// Compares this node's replica with the replicas on a majority of the voters, and repairs any
+/// records that differ.
 async fn compare(
     service: &Arc<RepairService>,
     group: &Group,

@@ -92,7 +92,8 @@ pub(crate) fn divergent_shards(data_dir: &DataDir, node: NodeId) -> Vec<ShardId>
 fn load(data_dir: &DataDir, node: NodeId) -> ByShard {
     let bytes = data_dir.read(FILE).ok().flatten().unwrap_or_default();
     let saved = serde_json::from_slice::<(u64, ByShard)>(&bytes).ok();
-    // Ignore a file written under another node id, because this node may have replaced that one.
+    // Ignore the file if it was written under a different node id. It may have been left behind by
+    // a node that this one has replaced.
     saved.filter(|(writer, _)| *writer == node.0).unwrap_or_default().1
 }
 

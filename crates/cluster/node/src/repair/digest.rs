@@ -15,8 +15,8 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 const BUCKETS: u64 = 1024;
 /// Approximate memory overhead of one record in a key listing, in bytes, excluding the key itself.
 const LISTED_BYTES: u64 = 64;
-/// Memory limit in bytes for the key listing of one pass. It is exceeded only if a single bucket is
-/// larger.
+/// Memory limit in bytes for the keys that are listed in one pass. A pass exceeds the limit only if
+/// the keys of a single bucket need more memory than this.
 pub(super) const MAX_LISTING: u64 = 8 << 20;
 
 /// A contiguous fraction of a shard's hash slots. A large shard is compared in several such parts,
@@ -58,8 +58,8 @@ impl RecordHash {
     }
 }
 
-/// Maps each non-empty bucket to the sum of its record hashes and the size of its key listing in
-/// bytes.
+/// A summary of a replica's records, which are grouped into buckets. For each non-empty bucket, it
+/// holds the sum of the records' hashes and the number of bytes needed to list their keys.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct ReplicaDigest(BTreeMap<u16, (u64, u64)>);
 
@@ -71,8 +71,8 @@ impl ReplicaDigest {
     }
 }
 
-/// Returns the buckets on which the digests disagree, grouped into sets small enough to be listed
-/// in one pass.
+/// Returns the buckets in which the digests differ. The buckets are grouped into sets, each small
+/// enough that one scan can list all of its records.
 pub(super) fn differing_buckets(digests: &[&ReplicaDigest]) -> Vec<BTreeSet<u16>> {
     let all: BTreeSet<u16> = digests.iter().flat_map(|digest| digest.0.keys()).copied().collect();
     let mut sets: Vec<(u64, BTreeSet<u16>)> = Vec::new();
@@ -93,7 +93,8 @@ pub(super) fn differing_buckets(digests: &[&ReplicaDigest]) -> Vec<BTreeSet<u16>
     sets.into_iter().map(|(_, set)| set).collect()
 }
 
-/// Returns the keys that are missing from some listings or whose hashes differ between them.
+/// Compares the key listings of several replicas. Returns the keys that are missing from at least
+/// one listing, or whose hashes are not the same in all of them.
 pub(super) fn differing_keys(listings: &[WriteBatch]) -> WriteBatch {
     let mut agreeing = BTreeMap::new();
     for record in listings.iter().flat_map(WriteBatch::operations) {

@@ -36,12 +36,13 @@ pub(super) enum PeerSearchCoverage {
     AllNodes,
 }
 
-/// The evidence that a candidate key should exist in this replica.
+/// The facts used to decide whether a key that corruption may have hidden should exist in this
+/// replica.
 #[derive(Clone, Copy, Default)]
 struct Evidence {
     is_on_peer: bool,
-    /// Whether the first unapplied log entry that touches the key deletes it, or `None` if there is
-    /// no such entry.
+    /// Whether the key's next write in the unapplied log entries is a deletion, or `None` if no
+    /// unapplied entry writes the key.
     is_removed_next: Option<bool>,
 }
 
@@ -136,8 +137,8 @@ fn identify_with(
     }
     resolve(diagnoses, |hidden| {
         let apparent = hidden.apparent();
-        // Keep only the candidate keys that must already exist in this replica. A key that an
-        // unapplied log entry is about to set may be new, so it is excluded.
+        // Keep only the candidate keys that are certain to exist in this replica already. If an
+        // unapplied log entry is about to set a key, that key may be new, so it is excluded.
         let certain = candidates.matching(hidden, |_, it| it.is_removed_next != Some(false));
         let likely =
             candidates.matching(hidden, |_, it| it.is_on_peer || it.is_removed_next == Some(true));

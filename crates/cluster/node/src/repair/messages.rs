@@ -41,13 +41,14 @@ pub(super) enum RepairRequest {
         part: ShardFraction,
         expired_by: u64,
     },
-    /// Asks the leader to propose the marker entry at which the replicas are compared.
+    /// Asks the leader to append a marker entry to the Raft log. All replicas are compared as of
+    /// that entry.
     Mark {
         session: SessionId,
         shard: u16,
     },
-    /// Opens a session that searches for the keys of corrupt records. Only shards that have reached
-    /// the indexes in `applied` are searched.
+    /// Opens a session that searches for the keys of corrupt records. A shard is searched only if
+    /// it has applied its Raft log up to the index given in `applied`.
     Search {
         session: SessionId,
         #[serde(with = "Clues")]
@@ -130,8 +131,8 @@ impl RepairRequest {
     }
 }
 
-pub(super) fn retryable_error(why: &str) -> NodeError {
-    NodeError::Later(why.to_owned())
+pub(super) fn retryable_error(reason: &str) -> NodeError {
+    NodeError::Later(reason.to_owned())
 }
 
 pub(super) fn leader_of(group: &Group) -> Result<NodeId, NodeError> {

@@ -14,8 +14,8 @@ use crate::files::identity_file::{IdentityFile, MembershipPhase};
 use crate::files::saved_topology;
 use crate::reserved;
 
-/// Maximum number of flipped bits to correct at startup, each of which requires reopening the
-/// store. A node with more is replaced.
+/// Maximum number of flipped bits to correct at startup. Each correction requires reopening the
+/// store. If more bits are flipped, the node is replaced.
 const MAX_CORRECTIONS: usize = 32;
 
 pub(super) fn open(data_dir: &DataDir, options: &Options) -> Result<KvStore, Error> {
@@ -42,7 +42,8 @@ fn correct(data_dir: &DataDir, options: &Options, corruption: &Error) -> Option<
     let topology = saved_topology::read(data_dir)?;
     if let Some(key) = bit.key() {
         let shard = reserved::group_for_key_in_topology(&topology, key);
-        // Without another voter, nothing could confirm the correction.
+        // Correct the bit only if the shard has another voter, whose replica can confirm the
+        // correction.
         topology.replicas(shard).filter(|it| it.voters.iter().any(|voter| *voter != node))?;
         differences::persist_divergence(data_dir, node, shard).ok()?;
     }

@@ -21,11 +21,11 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const MAX_DELAY: Duration = Duration::from_secs(16);
 /// Maximum number of corrupt records that are repaired in one batch.
 const MAX_PENDING_REPAIRS: usize = 4096;
-/// How long searches on all other nodes may fail to identify a corrupt record's key before this
-/// node asks to be replaced.
+/// How long to search for a corrupt record's key when all the other nodes respond. If the key has
+/// not been identified by then, this node asks to be replaced.
 const SEARCH_TIME: Duration = Duration::from_secs(5);
-/// How long to search for a corrupt record's key before asking to be replaced, when only some of
-/// the other nodes respond.
+/// How long to keep searching for a corrupt record's key if only some of the other nodes respond.
+/// After this time, this node asks to be replaced.
 const PARTIAL_SEARCH_TIME: Duration = Duration::from_secs(25);
 
 #[derive(Clone)]
@@ -81,8 +81,8 @@ impl Repairer {
                 .unrepaired
                 .store(unrepaired as u64, Ordering::Relaxed);
             if was_full && self.places.len() < MAX_PENDING_REPAIRS {
-                // The list was full, so the store may not have recorded every corrupt record. Scrub
-                // to find the rest.
+                // The list of pending repairs was full, so the store may not have recorded every
+                // corrupt record. Scrub to find the rest.
                 self.service.corruption.repairs.request_full_scrub();
             }
             due = Instant::now() + delay;
@@ -166,8 +166,8 @@ impl Repairer {
                     needs_checkpoint |= place.was_live;
                 }
             }
-            // Write a new checkpoint if the last one still refers to a corrupt record, whose key
-            // could not be read at startup.
+            // Write a new checkpoint if the last one still refers to a corrupt record, because the
+            // next startup would be unable to read that record's key.
             needs_checkpoint.then(|| store.checkpoint()).transpose().map(|_| dead)
         });
         for (place, _) in finished.await?? {
@@ -187,8 +187,8 @@ fn is_live(diagnosis: &CorruptionDiagnosis) -> bool {
 
 impl PendingRepair {
     fn handle_unidentified_key(&mut self, service: &RepairService, searched: PeerSearchCoverage) {
-        // The record can be quarantined, because its index entry makes reading it at startup
-        // unnecessary.
+        // The corrupt record can be quarantined. It already has an index entry, so it does not need
+        // to be read at startup.
         service.corruption.schedule_quarantine(&self.error);
         let limit = match searched {
             PeerSearchCoverage::NoNode => return,

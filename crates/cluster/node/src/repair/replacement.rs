@@ -41,7 +41,8 @@ use crate::repair::{opening, rollback};
 const DAMAGED_STORE_PREFIX: &str = "damaged-node-";
 
 /// Opens a node's store. If the store is corrupt and other nodes have all its data, the node is
-/// replaced first. A node that starts at a new address waits until the cluster accepts it there.
+/// replaced first. If the node's address has changed, this waits until the cluster accepts the new
+/// address.
 ///
 /// # Errors
 /// Fails for the same reasons as [`KvStore::open_with`], or if the node cannot be replaced.
@@ -54,7 +55,7 @@ pub async fn open_or_replace(
     version_file::check_directory(options)?;
     unfinished_fork::check_no_unfinished_fork(&options.data_dir)?;
     claims::await_acceptance(options, start).await?;
-    // Use cluster time, so that this host's clock alone cannot expire keys.
+    // Use the cluster's clock, so that a wrong clock on this host cannot cause keys to expire.
     let store = store.timekeeper(Timekeeper::Cluster);
     let data_dir = &options.data_dir;
     let replaces = on_damage == OnCorruption::Replace;
@@ -181,8 +182,8 @@ async fn replace(
     {
         Ok(welcome) => welcome,
         Err(error) => {
-            // Restore the old identity only if the store is still there, because an attempt
-            // before a crash may have moved it aside.
+            // Restore the old identity only if the old store is still in place. An earlier
+            // replacement attempt may have moved the store aside and then crashed.
             if has_store(data_dir) {
                 before.write(data_dir)?;
             }
@@ -194,8 +195,8 @@ async fn replace(
     joining::retry_while_disk_full(write).await.map(drop)
 }
 
-/// Returns whether the node has been admitted but has not received a replica yet. During a
-/// replacement, this state begins when the old store is moved aside.
+/// Returns whether the node has been admitted to the cluster but has not received a replica yet.
+/// For a node that is being replaced, this becomes true once its old store has been moved aside.
 fn awaits_first_replica(data_dir: &DataDir) -> bool {
     // Ignore an unreadable identity file here, because opening the store reports it.
     let Ok(Some(identity_file)) = IdentityFile::read(data_dir) else { return false };
@@ -233,9 +234,9 @@ fn put_aside(
         if let Some(from) = KvStore::find_store_folder(&**disk, directory)? {
             disk.rename(&from, &to.join(from.file_name().unwrap_or_default()))?;
         }
-        // Sync both directories before the identity file names the new node, which must never see
-        // the old store. Do so even if nothing was moved, because an earlier attempt may have
-        // stopped between the rename and the syncs.
+        // Sync both directories before the new node's identity is written, because the new node
+        // must never see the old store. Sync even if nothing was moved, because an earlier attempt
+        // may have stopped between the rename and the syncs.
         disk.sync_directory(&to)?;
         disk.sync_directory(directory)
     };
@@ -373,8 +374,8 @@ mod tests {
         let identity_file = IdentityFile { incarnation: Incarnation(1), phase };
         let refused = mark_for_replacement(&data_dir, identity_file, &known).unwrap_err();
         assert!(refused.to_string().contains("the only replica of shard 0"), "{refused}");
-        // With a second node, replacement is attempted, because the saved topology may be stale and
-        // that node may have replicas by now.
+        // Once a second node exists, the replacement is allowed. The saved topology may be stale,
+        // so the second node may have received replicas in the meantime.
         known.apply(&TopologyChange::AddNode(node(2))).unwrap();
         mark_for_replacement(&data_dir, identity_file, &known).unwrap();
     }

@@ -1,7 +1,7 @@
 //! Lets a running node with unrepairable keys request its own replacement.
 //!
-//! The node keeps serving its intact data until every shard can spare it. If several nodes are
-//! affected, they leave one at a time.
+//! The node keeps serving its intact data until no shard depends on its replicas any longer. If
+//! several nodes are affected, they leave one at a time.
 //!
 //! ```text
 //!  corruption hides a key ─▶ noted in the identity file ─▶ may I leave? ─ not yet ─▶ serves on, and asks again
@@ -51,8 +51,8 @@ impl ReplacementRequester {
         ReplacementRequester { service: Arc::clone(service), logged: String::new() }
     }
 
-    /// Requests permission to leave for as long as corruption makes keys unreadable, and shuts the
-    /// node down once it is granted.
+    /// Keeps requesting permission to leave the cluster while any keys are unreadable because of
+    /// corruption. Shuts the node down once permission is granted.
     pub(crate) async fn run(mut self) {
         while !self.service.lifetime.is_stopping() {
             if let Err(error) = self.request_replacement().await {
@@ -95,7 +95,7 @@ impl ReplacementRequester {
         }
     }
 
-    /// Transfers leaderships to intact nodes.
+    /// Transfers the leadership of this node's shards to nodes whose data is not corrupt.
     async fn transfer_to_intact_nodes(&self) {
         for group in self.service.node.groups() {
             let Some(to) =
@@ -131,8 +131,9 @@ impl ReplacementRequester {
 
 // The following functions run on the leader of the meta group.
 
-/// Allows a corrupt node to leave the cluster if every shard can tolerate losing it along with the
-/// other nodes that may already leave. Otherwise, records that the node is waiting for permission.
+/// Gives a corrupt node permission to leave the cluster, provided that every shard can tolerate
+/// losing both this node and all nodes that already have permission. Otherwise, records that the
+/// node is waiting for permission.
 pub(crate) async fn allow_leave(
     meta: &MetaGroup,
     knowledge: &ClusterStateCache,
@@ -145,8 +146,8 @@ pub(crate) async fn allow_leave(
         if state != NodeState::Gone {
             may_go = knowledge.lock().check_removable(topology, node);
         }
-        // Never withdraw an earlier permission here, because this request may be delayed and the
-        // node may already have left.
+        // If the node was already given permission to leave, do not withdraw it. This request may
+        // have been delayed, and the node may have left in the meantime.
         let corruption = match (topology.corruption_state(node), &may_go) {
             (Some(CorruptionState::Goes), _) | (_, Ok(())) => CorruptionState::Goes,
             _ => CorruptionState::Waits,
@@ -157,7 +158,7 @@ pub(crate) async fn allow_leave(
     may_go
 }
 
-/// Revokes the permission of a node to leave.
+/// Revokes a node's permission to leave the cluster.
 pub(crate) async fn revoke_leave(meta: &MetaGroup, node: NodeId) -> Result<(), NodeError> {
     meta.commit_change(&TopologyChange::record_corruption(node, None)).await
 }

@@ -134,8 +134,8 @@ pub(super) async fn coordinate_rewrite(
 ) -> Result<Bytes, NodeError> {
     let shard = group.shard();
     check_space(group)?;
-    // Serialize repairs per shard, because a group supports only one key watch and all its replicas
-    // may ask concurrently.
+    // Run only one repair at a time for each shard. All replicas of the shard may request repairs
+    // concurrently, but a Raft group supports only one key watch at a time.
     let turn = Arc::clone(service.turns.lock().entry(shard).or_default());
     let turn =
         tokio::time::timeout(service.knowledge.timing().scale(APPLY_TIMEOUT), turn.lock_owned());
@@ -233,8 +233,8 @@ fn tally_votes(
     (outcome, written)
 }
 
-/// Handles a vote request by reading this replica's records for `keys`, once it has applied the log
-/// up to `applied`.
+/// Handles a repair's request to vote on the correct contents of `keys`. Waits until this replica
+/// has applied the log up to `applied`, and then reads its records for those keys.
 pub(super) async fn handle_vote_request(
     service: &Arc<RepairService>,
     group: &Group,

@@ -75,18 +75,20 @@ pub(crate) struct LogPositions {
 /// The synced log positions reported by the processes of one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct NodePositions {
-    /// The position reported by the node's currently accepted process and its predecessors.
+    /// The position reported by the node's process that the failure detector currently accepts, and
+    /// by the processes that ran before it.
     #[serde(flatten)]
     accepted: LogPosition,
-    /// The position reported by newer processes that the failure detector has not accepted yet.
+    /// The position reported by the node's newer processes, which started after a restart and which
+    /// the failure detector has not accepted yet.
     #[serde(default)]
     restarted: LogPosition,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct LogPosition {
-    /// The id of the node's most recent known process, which may keep running across a restart of
-    /// the local node.
+    /// The id of the most recent process known to have run as the tracked node. That process may
+    /// keep running while the local node restarts.
     run: u64,
     /// The sequence number up to which process `run` has synced its log.
     synced: u64,
@@ -122,8 +124,9 @@ impl NodePositions {
 
     fn accept(&mut self, run: u64, synced: u64) {
         if self.accepted.run != run {
-            // Keep the log positions reported since the node restarted. They still apply, because
-            // they came from the newly accepted process or from one of its predecessors.
+            // A new process of the node is being accepted. Keep the log positions that were
+            // reported between the node's restart and now. They are still valid, because they came
+            // either from this process or from an earlier process of the same node.
             let restarted = std::mem::take(&mut self.restarted);
             let before = restarted.before.max(self.accepted.highest());
             self.accepted = LogPosition { before, ..restarted };
@@ -151,18 +154,19 @@ impl LogPositions {
         LogPositions { cluster: cluster.0, nodes, saved, ..LogPositions::default() }
     }
 
-    /// Records that the process `run` of a node has synced its log up to `synced`.
-    pub fn record_synced(&mut self, node: NodeId, run: u64, synced: u64) {
-        self.nodes.entry(node).or_default().accept(run, synced);
+    /// Records that `node` has synced its log up to the position `synced_position`. `run_id`
+    /// identifies the node's process.
+    pub fn record_synced(&mut self, node: NodeId, run_id: u64, synced_position: u64) {
+        self.nodes.entry(node).or_default().accept(run_id, synced_position);
     }
 
     /// Records the synced position of a restarted process that has not been accepted as the node
     /// yet.
-    pub fn record_restart(&mut self, node: NodeId, run: u64, synced: u64) {
+    pub fn record_restart(&mut self, node: NodeId, run_id: u64, synced_position: u64) {
         let positions = self.nodes.entry(node).or_default();
         // Ignore a delayed heartbeat from the process that has already been accepted.
-        if positions.accepted.run != run {
-            positions.restarted.record_synced(run, synced);
+        if positions.accepted.run != run_id {
+            positions.restarted.record_synced(run_id, synced_position);
         }
     }
 
@@ -174,13 +178,15 @@ impl LogPositions {
         }
     }
 
-    /// Returns the highest sequence number that `node` had synced before its process `run` started.
-    pub fn last_synced_before_restart(&self, node: NodeId, run: u64) -> u64 {
-        self.nodes.get(&node).copied().unwrap_or_default().before(run)
+    /// Returns the highest sequence number that `node` had synced before its process `run_id`
+    /// started.
+    pub fn last_synced_before_restart(&self, node: NodeId, run_id: u64) -> u64 {
+        self.nodes.get(&node).copied().unwrap_or_default().before(run_id)
     }
 
-    /// Returns the positions to save, if a save is due. The position of an unresponsive node is
-    /// saved immediately, because that node may come back with an older disk.
+    /// Returns the nodes' log positions if they are due to be saved. If a node has stopped
+    /// responding, its position is saved immediately, because the node may come back with its disk
+    /// restored from an older copy.
     fn take_unsaved(
         &mut self,
         now: Instant,
@@ -222,7 +228,8 @@ pub(crate) async fn check_rollback_at_startup(
         return Ok(());
     };
     let Some(known) = saved_topology::read(&options.data_dir) else { return Ok(()) };
-    // The loss of the whole store is detected elsewhere.
+    // Skip the rollback check if the store has no replicas. The loss of the whole store is detected
+    // elsewhere.
     if replicas == StoreContent::Nothing || !store.is_replicated() {
         return Ok(());
     }
@@ -361,8 +368,9 @@ impl RollbackDetector {
         NodeLogProgress { synced, is_running, is_alone, excluded_from }
     }
 
-    /// Shuts this node down if its log ended before `synced` at startup, which indicates a
-    /// rollback. A node that holds the only replica of a shard logs an error instead.
+    /// Shuts this node down if its log at startup did not reach the sequence number `synced`, which
+    /// indicates that its disk was rolled back. A node that holds the only replica of a shard logs
+    /// an error instead.
     pub(crate) fn check_for_rollback(&self, synced: u64) {
         if synced <= self.log_at_start {
             return;

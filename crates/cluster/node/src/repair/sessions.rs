@@ -35,8 +35,8 @@ const MAX_SESSIONS: usize = 16;
 const BEGIN_TIMEOUT: Timeout = Timeout::from_secs(10);
 /// How long a key search waits for the local replica to catch up with the requesting node.
 const CATCH_UP_TIMEOUT: Timeout = Timeout::from_secs(2);
-/// How long an unused session stays open. This must outlast the other requests that its coordinator
-/// makes between two steps.
+/// How long an idle repair session stays open. This must be longer than the time that the
+/// coordinator spends on other requests between two steps of the session.
 const IDLE_TIMEOUT: Timeout = Timeout::from_secs(45);
 /// Number of bytes that one scan step reads.
 const STEP: u64 = 2 << 20;
@@ -51,7 +51,8 @@ impl From<SessionId> for LogBarrier {
     }
 }
 
-/// Selects the records whose keys and hashes a scan returns in addition to the digest.
+/// Specifies which records a scan lists individually. The scan returns the keys and hashes of those
+/// records in addition to the digest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum ScanPass {
     DigestOnly,
@@ -61,13 +62,13 @@ pub(super) enum ScanPass {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct ScanResults {
-    /// The shards that were scanned, each with a log index that it had applied. For a comparison,
-    /// this is exactly the last applied index.
+    /// Maps each scanned shard to a log index up to which its replica had applied all entries. When
+    /// replicas are being compared, this is exactly the last applied index.
     pub applied: BTreeMap<u16, u64>,
     pub digest: ReplicaDigest,
 }
 
-/// Determines which records a session scans.
+/// Determines which records a repair session scans.
 enum Scope {
     Comparison { sections: Vec<Range<u16>>, expired_by: UnixMillis },
     Search { clues: CandidateKeyFilter, slots: Arc<SlotOwners> },
@@ -212,8 +213,9 @@ fn begin(
 }
 
 impl Session {
-    /// Creates a comparison session from a snapshot at the marker entry. The caller must prevent
-    /// changes to the shard during this call.
+    /// Creates a comparison session by taking a snapshot of the store when the replica has reached
+    /// the marker entry in its Raft log. The caller must prevent changes to the shard during this
+    /// call.
     fn at_mark(
         service: &RepairService,
         (shard, index): (ShardId, EntryIndex),

@@ -14,7 +14,8 @@ use aryavarth::{UnixMillis, WriteEffect};
 pub(super) struct RecordVote<'r> {
     /// The voter's record, or `None` if it is corrupt.
     pub record: Option<WriteEffect<'r>>,
-    /// Whether the voter's replica was outvoted earlier and has not been verified since.
+    /// Whether the voter's replica disagreed with the majority in an earlier comparison and has not
+    /// been verified since.
     pub is_odd: bool,
     /// The time on the voter's expiry clock just after it read the record.
     pub now: UnixMillis,
@@ -59,8 +60,9 @@ mod tests {
 
     use super::*;
 
-    /// Builds a ballot from a one-character code: `?` is corrupt, `-` is missing, `e` has just
-    /// expired on another node, and `o` comes from a divergent replica.
+    /// Builds a replica's vote on a record from a one-character code: `?` is a corrupt record, `-`
+    /// is a missing one, `e` is one that has just expired on another node, and `o` is one from a
+    /// divergent replica.
     fn ballot(value: &[u8]) -> RecordVote<'_> {
         let expires_at = (value == b"e").then_some(UnixMillis(5));
         let record = match value {

@@ -1,11 +1,11 @@
-//! Measures the age of Raft entries by the number of bytes that the node has appended since.
+//! Measures the age of a Raft entry as the number of bytes that the node has appended after it.
 //!
-//! The existing segments do not reveal that age, because compaction removes all except those with
-//! retained entries. Without this measure, every entry of an idle group would pin its segment, and
-//! the oldest segment would prevent all later tombstones from being dropped.
+//! This age cannot be derived from the existing segments, because compaction removes those that
+//! contain no retained entries. Without this measure, every entry of an idle group would pin its
+//! segment, and the oldest segment would prevent all later tombstones from being dropped.
 //!
-//! Each time another `kept` bytes have been appended, a mark records the applied index of every
-//! group. Entries up to the second newest mark are old.
+//! Each time another `retention_bytes` bytes (`kept` in the drawing) have been appended, a mark
+//! records the applied index of every group. Entries up to the second newest mark count as old.
 //!
 //! ```text
 //!  bytes appended   ── old ──┤ mark ├── at least `kept` ──┤ newest mark ├── less than `kept` ──▶
@@ -28,12 +28,18 @@ pub(super) struct EntryAgeTracker {
 }
 
 impl EntryAgeTracker {
-    /// Records the current applied index of each group as a reference point for entry ages, if at
-    /// least `kept` bytes were appended since the previous one.
-    pub(super) fn advance(&mut self, appended: u64, kept: u64, applied: impl FnOnce() -> Applied) {
-        if appended.saturating_sub(self.marked_at) >= kept {
-            self.old = std::mem::replace(&mut self.marked, applied());
-            self.marked_at = appended;
+    /// Records each group's current applied index as a reference point for determining the age of
+    /// log entries. Does nothing until `retention_bytes` bytes have been appended since the
+    /// previous reference point.
+    pub(super) fn advance(
+        &mut self,
+        appended_bytes: u64,
+        retention_bytes: u64,
+        applied_indexes: impl FnOnce() -> Applied,
+    ) {
+        if appended_bytes.saturating_sub(self.marked_at) >= retention_bytes {
+            self.old = std::mem::replace(&mut self.marked, applied_indexes());
+            self.marked_at = appended_bytes;
         }
     }
 

@@ -28,8 +28,8 @@ use crate::peers::Peers;
 use crate::planted;
 use crate::timeouts::QUICK_REQUEST_TIMEOUT;
 
-/// Timeout for a read index request, which takes one round trip to the leader and up to two from
-/// the leader to a quorum.
+/// Timeout for a read index request, which takes one round trip to the leader and up to two round
+/// trips between the leader and a quorum.
 const READ_INDEX_TIMEOUT: Timeout = Timeout::from_secs(2);
 
 /// Brings this node's follower replicas up to date so that they can serve reads.

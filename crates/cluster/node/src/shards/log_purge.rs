@@ -53,8 +53,8 @@ const STALE_BYTES_DIVISOR: u64 = 64;
 /// How long a follower may be unresponsive before the leader stops retaining an extended log tail
 /// for it.
 const FOLLOWER_TIMEOUT: Timeout = Timeout::from_secs(5);
-/// Number of checks without progress after which entries are no longer retained for a member that
-/// received a snapshot.
+/// After a member has received a snapshot, log entries are retained so that it can catch up. They
+/// are released once this many checks have found that it is making no progress.
 const MAX_CHECKS_WITHOUT_PROGRESS: u32 = 10;
 /// Maximum number of entries retained in the meta group's log.
 const META_KEEP: u64 = 100;
@@ -64,11 +64,12 @@ const SLOW_FOLLOWER_FACTOR: u64 = 10;
 const MIN_PURGE_ENTRIES: u64 = 64;
 /// Number of recent entries that are retained even if all members already have them.
 const TAIL: u64 = 1_000;
-/// Maximum age of a retained Raft entry, measured in bytes that all shards have logged since the
-/// entry. If the node's live data is smaller than this, its size is used as the limit instead.
+/// Maximum age of a retained Raft entry, where age is the number of bytes that all shards have
+/// logged since the entry. If the node has less live data than this, the size of the live data is
+/// the limit instead.
 const MAX_RETAINED_BYTES: u64 = 1 << 30;
-/// On a node with a large log, Raft entries may be retained for the most recent
-/// `1 / RETAINED_LOG_DIVISOR` of the log, even if that exceeds `MAX_RETAINED_BYTES`.
+/// A Raft entry may be retained as long as it lies within the newest `1 / RETAINED_LOG_DIVISOR` of
+/// the node's log. For a large log, this can allow more than `MAX_RETAINED_BYTES`.
 const RETAINED_LOG_DIVISOR: u64 = 8;
 
 /// Members that received a snapshot and still lack entries after it.
@@ -183,14 +184,14 @@ impl LogPurger {
             let groups = self.node.groups().into_iter();
             groups.filter_map(|it| Some((it.shard(), it.status().applied?.index))).collect()
         });
-        // Once any entry is too old, also purge those that nearly are, to avoid a tiny purge on
-        // every run.
+        // Once any entry exceeds the age limit, also purge the entries that are close to it. This
+        // avoids purging just a few entries on every run.
         let nearly_old = self.context.store.purge_points_for_retention(old / 4 * 3);
         let old = self.context.store.purge_points_for_retention(old);
         let fullness = self.context.store.disk_fullness();
         let has_stale = stats.stale_bytes.saturating_mul(STALE_BYTES_DIVISOR) > stats.log_bytes;
-        // Shorten the tail when space is scarce, because compaction cannot free a segment that
-        // contains retained entries.
+        // Retain fewer log entries when disk space is scarce, because compaction cannot free a
+        // segment that contains retained entries.
         let keep = match fullness {
             DiskFullness::Ample if crowded => keep / 10,
             DiskFullness::Ample => keep,
@@ -219,8 +220,9 @@ impl LogPurger {
                 self.missed(&group).and_then(|missed| allowance.first_retained_index(&missed));
             let Some(goal) = limit_purge_target(first_kept, goal, &status, most) else { continue };
             // Even on a full disk, keep a few entries that other members lack. Otherwise a slightly
-            // lagging member would need a snapshot after a failover. Writes that wait for
-            // compaction take precedence, because that member may be down.
+            // lagging member would need a snapshot after a failover. However, purge those entries
+            // too if writes are waiting for compaction, because the lagging member may be down and
+            // never catch up.
             let is_full = (DiskFullness::Tight..DiskFullness::Backlogged).contains(&fullness);
             let lacked = (keep == 0 && is_full).then(|| group.first_needed_index());
             let Some(goal) = limit_purge_target(lacked, goal, &status, most.min(MIN_PURGE_ENTRIES))
@@ -250,8 +252,8 @@ impl LogPurger {
     }
 }
 
-/// Lowers the purge target `goal` to retain the entries from `first_kept` onwards, up to a limit of
-/// `most` applied entries.
+/// Lowers the purge target `goal` so that the entries from `first_kept` onwards stay in the log.
+/// `most` is the maximum number of applied entries that may be retained for this reason.
 fn limit_purge_target(
     first_kept: Option<EntryIndex>,
     goal: u64,
@@ -279,7 +281,8 @@ fn next(index: Option<u64>) -> u64 {
 }
 
 /// Returns the index up to which the log should be purged, or `None` if a purge is not worthwhile.
-/// Entries up to `old` are purged even if they are in the tail.
+/// Entries up to `old` are purged even if they are among the most recent entries, which are
+/// normally retained.
 fn goal(
     status: &GroupStatus,
     (keep, old): (u64, Option<EntryIndex>),
@@ -303,8 +306,8 @@ fn goal(
     let unneeded = newcomers.follow(status, applied, keep);
     let old = next(old.map(|index| index.0)).min(applied).min(unneeded);
     until = until.min(unneeded).max(old);
-    // Purging even a single entry can be worthwhile, for example in the meta group, because it
-    // prevents compaction of its whole segment.
+    // Purging even a single entry can be worthwhile, for example in the meta group, because one
+    // retained entry keeps its whole segment from being compacted.
     let worth = if old > purged || keep == 0 { 1 } else { MIN_PURGE_ENTRIES.max(keep / 16) };
     (until >= purged + worth).then(|| until - 1)
 }
@@ -358,7 +361,7 @@ mod tests {
         let sending = SnapshotProgress { base: EntryIndex(2_000), bytes: 5 };
         status.members[1].snapshot = Some(sending);
         assert_eq!(goal(&status), Some(2_000));
-        // The snapshot has arrived, and the member catches up.
+        // The member has received the snapshot and is now catching up from the log.
         status.members[1].snapshot = None;
         assert_eq!(goal(&status), Some(2_000));
         status.members[1].matched = Some(EntryIndex(5_000));

@@ -16,14 +16,14 @@ use aryavarth_topology::ShardId;
 
 /// Number of log bytes that a node considers cheap to retain, no matter how little data it stores.
 pub(super) const MIN_NODE_RETENTION_BYTES: u64 = 64 << 20;
-/// Number of bytes of missed entries that are considered cheap to retain for a shard, no matter how
-/// small it is.
+/// However small a shard is, retaining this many bytes of the log entries that its members have
+/// missed is considered cheap.
 const MIN_SHARD_RETENTION_BYTES: u64 = 4 << 20;
-/// The compression ratio assumed when estimating snapshot sizes, because snapshots and log entries
-/// are not compressed.
+/// The assumed compression ratio of stored data. It is used to estimate the size of a snapshot,
+/// because snapshots and log entries hold the data uncompressed.
 const COMPRESSION: u64 = 3;
-/// The in-memory index of Raft entries may use `1 / MEMORY_PART` of the memory budget, clamped
-/// between `LEAST_MEMORY` and `MOST_MEMORY`.
+/// The memory limit for the in-memory index of Raft entries is the memory budget divided by this
+/// value, clamped between `LEAST_MEMORY` and `MOST_MEMORY`.
 const MEMORY_PART: u64 = 4;
 const LEAST_MEMORY: u64 = 16 << 20;
 const MOST_MEMORY: u64 = 1 << 30;
@@ -85,8 +85,8 @@ fn snapshot_bytes(stats: &Stats) -> u64 {
     stats.live_bytes + stats.compressed_bytes.min(stats.live_bytes) * (COMPRESSION - 1)
 }
 
-/// Returns the shards that use more than an equal share of the memory for entries, if the total
-/// exceeds the limit.
+/// If the log entries of all shards together exceed their memory limit, returns the shards that use
+/// more than an equal share of that limit. Otherwise returns an empty set.
 fn over_budget(memory: &BTreeMap<ShardId, u64>, budget: u64) -> BTreeSet<ShardId> {
     let allowed = (budget / MEMORY_PART).clamp(LEAST_MEMORY, MOST_MEMORY);
     let is_exceeded = memory.values().sum::<u64>() > allowed;

@@ -10,8 +10,9 @@ use crate::planted;
 use crate::shards::service::ReplicaService;
 use crate::shards::splitting;
 
-/// Returns whether the outdated local replica of `shard` should be kept. Given a `report` from the
-/// leader, broken replicas on reachable nodes also count as missing.
+/// Returns whether the outdated local replica of `shard` should be kept because the shard is
+/// missing replicas. If the leader's `report` is given, a broken replica on a reachable node also
+/// counts as missing.
 pub(super) fn should_keep_outdated_replica(
     service: &ReplicaService,
     shard: ShardId,
@@ -31,8 +32,8 @@ pub(super) fn should_keep_outdated_replica(
     }
     let covered = splitting::shards_stored_in_replica(service, shard);
     let groups: Vec<&Replicas> = covered.filter_map(|it| topology.replicas(it)).collect();
-    // If the outdated replica missed a split, its keys would conflict with a current replica of the
-    // new shard on this node.
+    // If the outdated replica missed a split, it still holds the keys of the shard that was split
+    // off. These would conflict with a current replica of that shard on this node.
     let is_in_the_way =
         groups.iter().any(|group| group.replica_nodes().any(|it| it == service.knowledge.id()));
     if is_in_the_way || topology.force_draining_nodes().contains(&service.knowledge.id()) {

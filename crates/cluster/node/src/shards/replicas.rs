@@ -1,10 +1,10 @@
 //! Creates and drops replicas on this node to match the topology.
 //!
 //! A replica is created as soon as the topology assigns it to this node. It is dropped only if the
-//! topology no longer does so *and* the group's leader confirms that this node is not a member. The
-//! confirmation is needed because the topology may be stale, and a voter that drops its log could
-//! lose acknowledged writes. While the shard is under-replicated, the replica stops serving but is
-//! kept (`outdated_copies.rs`).
+//! topology no longer assigns it here *and* the group's leader confirms that this node is not a
+//! member. The confirmation is needed because the topology may be stale, and a voter that drops its
+//! log could lose acknowledged writes. If the shard is under-replicated, a replica that would
+//! otherwise be dropped stops serving but is kept (`outdated_copies.rs`).
 //!
 //! A replica that stopped because the disk was full is reopened once space is available.
 
@@ -30,8 +30,8 @@ use crate::timeouts::QUICK_REQUEST_TIMEOUT;
 /// Interval at which the local replicas are checked when the topology has not changed.
 const INTERVAL: Duration = Duration::from_secs(2);
 
-/// Number of times that a group may stop shortly after being reopened before reopening is
-/// temporarily suspended.
+/// Maximum number of attempts to reopen a Raft group that keeps stopping right away. After that,
+/// further attempts are suspended for a while.
 const MAX_REOPEN_ATTEMPTS: u32 = 5;
 /// How long reopening is suspended for a group that keeps stopping. A group that runs for this long
 /// is considered recovered.
@@ -43,8 +43,8 @@ const REOPEN_BACKOFF: Duration = Duration::from_secs(60);
 struct ReopenLimiter(Mutex<BTreeMap<ShardId, (u32, Instant)>>);
 
 impl ReopenLimiter {
-    /// Returns whether a stopped group may be reopened now. Logs an error when it reaches the limit
-    /// of attempts.
+    /// Returns whether a stopped Raft group may be reopened now. Logs an error when the group
+    /// reaches the maximum number of attempts.
     fn may_reopen(&self, shard: ShardId) -> bool {
         let now = Instant::now();
         let mut groups = self.0.lock();
@@ -110,8 +110,9 @@ impl ReplicaMaintainer {
             let served = self.service.context.shards.get(shard).group();
             let outcome = match (wanted, served) {
                 (true, None) => self.create_replica(shard).await,
-                // A group can exist without being served, either because it is kept as an outdated
-                // replica or because the disk was too full to drop it.
+                // The Raft group may still exist even if this node no longer serves the shard. This
+                // happens when an outdated replica is being kept, or when the disk was too full to
+                // drop the replica.
                 (false, _) if self.service.node.group(shard).is_ok() => {
                     self.drop_replica(shard).await
                 }
@@ -143,15 +144,16 @@ impl ReplicaMaintainer {
             return Ok(());
         }
         if splitting::is_held_by_parent_replica(&self.service, shard) {
-            // A local replica of the parent shard still holds these keys, and will apply the split
-            // from its log or a snapshot.
+            // Do not create the replica here. This node's replica of the parent shard still holds
+            // the keys, and will perform the split when it learns of it from its log or a snapshot.
             return Ok(());
         }
         let group = match self.service.node.group(shard) {
             // Reuse a group that was never dropped, because its log and its keys are still
             // consistent.
             Ok(group) => group,
-            // If there is a log already, a split has just created it, with all its keys.
+            // The shard may already have a log. In that case, a split has just created the log, and
+            // all of the shard's keys are already present.
             Err(_) => self.service.node.create_group(shard).await?,
         };
         self.sync().await?;
@@ -177,8 +179,8 @@ impl ReplicaMaintainer {
         else {
             return Ok(());
         };
-        // Take the lock before asking the leader, so that this node cannot concurrently promise to
-        // keep the group.
+        // Take the lock before asking the leader for the group's members. Otherwise this node could
+        // agree to keep its replica of the group while the request is in flight.
         let keeping = self.service.lock_changes().await;
         let answer = self
             .service
@@ -218,8 +220,8 @@ impl ReplicaMaintainer {
     /// Reopens a stopped group if the cause may have been resolved, for example because a full disk
     /// has space again.
     async fn reopen(&self, shard: ShardId) -> Result<(), NodeError> {
-        // The disk may have room for deletions but not for new entries. If the group stopped for
-        // that reason, do not count it against the limit on reopen attempts, because the replica
+        // The group may have stopped because the disk had room for deletions but not for new
+        // entries. In that case the limit on reopen attempts does not apply, because the replica
         // must resume as soon as there is space.
         let was_disk_full = self.service.node.group(shard)?.is_stopped_by_full_disk();
         if self.service.health.shut_down_if_failed() == Liveness::Ending

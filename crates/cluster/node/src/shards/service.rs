@@ -35,7 +35,7 @@ pub(crate) struct ReplicaService {
     pub(super) health: Arc<LocalHealth>,
     pub(super) corruption: Arc<CorruptionReports>,
     pub(super) clocks: Arc<ExpiryTimeMarks>,
-    /// Notified when a split has created a replica here.
+    /// Notified when a shard split has created a replica on this node.
     pub(super) split: Arc<Notify>,
     replica_changes: tokio::sync::Mutex<()>,
 }
@@ -65,7 +65,7 @@ impl ReplicaService {
     }
 
     /// Acquires the lock that must be held while creating or dropping a Raft group, or while
-    /// promising another node to keep one.
+    /// promising another node that a local replica will be kept.
     pub(crate) async fn lock_changes(&self) -> tokio::sync::MutexGuard<'_, ()> {
         self.replica_changes.lock().await
     }

@@ -61,13 +61,15 @@ pub(crate) fn subscribe_to_splits(
         Sharding::Growing(_) => store.with_splits(listener(slots, created), extent(slots))?,
         Sharding::Fixed(_) => store,
     };
-    // Any shard that has a local replica must exist, so add it to the slot table.
+    // Add every shard that has a local replica to the slot table, because the replica proves that
+    // the shard exists.
     slots.add_shards(store.shards());
     Ok(store)
 }
 
-/// Returns the callback for applied splits, which updates the slot table immediately and wakes the
-/// task that opens new replicas once that task is running.
+/// Returns the callback to run when a split has been applied. The callback updates the slot table
+/// immediately. It also notifies the task that opens new replicas, which gets the notification even
+/// if it has not started yet.
 fn listener(slots: &Arc<SlotOwners>, created: &Arc<Notify>) -> split::SplitListener {
     let slots = Arc::clone(slots);
     let created = Arc::clone(created);
@@ -265,8 +267,8 @@ async fn campaign_for_new_shard(node: Arc<Node>, shard: ShardId) {
     }
 }
 
-/// Returns whether a local replica of another shard still holds the keys of `shard`, because it has
-/// not applied the split yet.
+/// Returns whether the keys of `shard` still belong to the local replica of its parent shard. This
+/// is the case until that replica has applied the split.
 pub(crate) fn is_held_by_parent_replica(service: &ReplicaService, shard: ShardId) -> bool {
     let mut replicas = service.node.groups().into_iter().map(|group| group.shard());
     replicas
@@ -283,7 +285,8 @@ pub(super) fn shards_stored_in_replica(
     let numbers = sharding.filter(|_| here != META_GROUP).and_then(|sharding| {
         let mut own = sharding.initial_map();
         own.add_shard(here);
-        // Consult the store, which may already have applied splits whose replicas are not open yet.
+        // Ask the store for the splits, because it may already have applied a split even though the
+        // new shard's replica is not open yet.
         service.data.known_splits(here).into_iter().for_each(|other| _ = own.add_shard(other));
         own.slot_range_ids(here)
     });

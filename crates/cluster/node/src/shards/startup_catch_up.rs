@@ -20,7 +20,7 @@ use crate::tasks::spawn;
 
 /// Base interval between checks of whether the replicas have caught up.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The check interval grows by `INTERVAL` for each group of this many nodes, because placement
+/// The check interval grows by `INTERVAL` for every `NODES_PER_INTERVAL` nodes, because placement
 /// takes longer to compute in a larger cluster.
 const NODES_PER_INTERVAL: usize = 6;
 
@@ -92,8 +92,8 @@ impl StartupCatchUp {
     }
 
     /// Returns the number of replicas that this node has yet to receive. Replicas that depend on an
-    /// unreachable node are excluded, because that node may not be restarted until this one is
-    /// ready.
+    /// unreachable node are excluded, because the restart of that node might be waiting for this
+    /// node to become ready.
     fn pending_replica_count(&self) -> usize {
         let (Some(topology), id) = (self.knowledge.topology(), self.knowledge.id()) else {
             return 1;

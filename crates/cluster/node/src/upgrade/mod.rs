@@ -23,8 +23,8 @@ use aryavarth_topology::{NodeId, NodeState, Topology};
 use crate::messages::Heartbeat;
 use crate::status::UpgradeStatus;
 
-/// Returns the progress of the current upgrade, or `None` if no node offers the next version.
-/// `heartbeat` supplies the latest heartbeat of each reachable node.
+/// Returns the progress of the current upgrade, or `None` if no node advertises the next cluster
+/// version. `heartbeat` supplies the latest heartbeat of each reachable node.
 pub(crate) fn upgrade_status<'h>(
     topology: &Topology,
     heartbeat: impl Fn(NodeId) -> Option<&'h Heartbeat>,

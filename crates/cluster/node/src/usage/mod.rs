@@ -1,13 +1,13 @@
-//! Measures the size and load of the shards that this node leads, which it reports in its
-//! heartbeats.
+//! Measures the size and load of the shards that this node leads. The node reports these
+//! measurements in its heartbeats.
 //!
 //! ```text
 //!  commands ─▶ a counter for each range ──┬─▶ Usage of each shard ─▶ heartbeat ─▶ reconciler
 //!  records ──▶ a sample (`sizes.rs`) ─────┘
 //! ```
 //!
-//! Both are tracked per slot range rather than per shard, so the measurements remain valid after a
-//! split.
+//! Size and load are tracked per slot range rather than per shard, so the measurements remain valid
+//! after a split.
 
 mod sizes;
 
@@ -45,8 +45,8 @@ pub(crate) struct UsageMeter {
     knowledge: Arc<ClusterStateCache>,
     usages: Arc<Mutex<Usages>>,
     sizes: SizeEstimates,
-    /// The store's last version, live bytes and local shards at the previous sample. Sampling is
-    /// skipped while they are unchanged.
+    /// The store's last sequence number, its live bytes, and the list of local shards, as of the
+    /// previous sample. Sampling is skipped while they are unchanged.
     sampled: Option<(Sequence, u64, Vec<ShardId>)>,
     next_sample: Instant,
     idle: IdleScanTracker<(u64, Sequence, u64)>,
@@ -132,8 +132,8 @@ impl UsageMeter {
             let counts =
                 map.slot_range_ids(shard)?.map(|range| shards.take_command_count(range) as f64);
             let (total, peak) = counts.fold((0.0, 0.0), |(sum, peak), it| (sum + it, it.max(peak)));
-            // Report no load in the first interval of a term, because a new leader has seen only
-            // some of the commands.
+            // Do not report a load for the first measurement interval of a term, because a new
+            // leader has seen only some of the commands in that interval.
             let load = (terms_before.get(&shard) == Some(&term)).then(|| Measurement {
                 total: rate(total),
                 peak: rate(peak),

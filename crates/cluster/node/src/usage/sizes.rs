@@ -38,8 +38,8 @@ pub(super) struct SizeEstimates {
 }
 
 impl SizeEstimates {
-    /// Estimates the size of every slot range in the `held` shards. Blocks while it reads the
-    /// records.
+    /// Estimates the size of every slot range in the shards listed in `held`. This reads a sample
+    /// of records and blocks the calling thread.
     pub fn sample(
         store: &KvStore,
         map: ShardMap,
@@ -93,8 +93,8 @@ impl SizeEstimates {
             peak = estimate.bytes.max(peak);
             variance += estimate.variance;
         }
-        // Assume at least the mean variance, because the sample may have missed large records like
-        // those found in other shards.
+        // Use the mean variance across shards as a lower bound, because this shard's sample may
+        // have missed large records like those found in other shards.
         let variance = (self.mean_variance * f64::from(map.slot_range_count(shard))).max(variance);
         let error = DEVIATIONS * variance.sqrt();
         Some(Measurement { total: total as u64, peak: peak as u64, error: error as u64 })
@@ -121,8 +121,8 @@ impl Sample {
         Ok(())
     }
 
-    /// Samples one record from an ordered keyspace. Successive calls jump around, because adjacent
-    /// records tend to share a slot.
+    /// Samples one record from an ordered keyspace. Successive calls pick records that are far
+    /// apart, because adjacent records tend to be in the same hash slot.
     fn read_ordered(&mut self, keyspace: &Keyspace) {
         let rank = ((self.visited as f64 * STRIDE).fract() * self.len as f64) as u64;
         let record = keyspace.in_order(|view| view.entry_at(rank, weigh));

@@ -25,11 +25,11 @@ pub(super) fn to_conf_state(members: &Membership) -> ConfState {
     }
 }
 
-pub(super) fn conf_state_matches(mut found: ConfState, members: &Membership) -> bool {
-    for ids in [&mut found.voters, &mut found.voters_outgoing, &mut found.learners] {
+pub(super) fn conf_state_matches(mut conf_state: ConfState, members: &Membership) -> bool {
+    for ids in [&mut conf_state.voters, &mut conf_state.voters_outgoing, &mut conf_state.learners] {
         ids.sort_unstable();
     }
-    found == to_conf_state(members)
+    conf_state == to_conf_state(members)
 }
 
 /// Returns the raft-rs change that turns `old` into `new`, assuming that they are one
@@ -51,8 +51,8 @@ pub(super) fn conf_change_between(old: &Membership, new: &Membership) -> ConfCha
             let added = learners(new).find(|node| !old.addresses().contains_key(node));
             match learners(old).find(|node| !new.addresses().contains_key(node)) {
                 Some(removed) => push(RemoveNode, removed),
-                // If no learner was added either, use the invalid id, which makes the change a
-                // no-op.
+                // No learner was removed. If none was added either, use `INVALID_ID`, which makes
+                // the change a no-op.
                 None => push(AddLearnerNode, added.unwrap_or(NodeId(INVALID_ID))),
             }
         }

@@ -165,15 +165,15 @@ impl RaftRsAdapter {
         }
     }
 
-    /// Returns what raft-rs wants to send to `follower`, or `None` while it is waiting for a
-    /// response.
+    /// Returns how raft-rs wants to replicate to `follower`: by probing, streaming entries or
+    /// sending a snapshot. Returns `None` while raft-rs is waiting for the follower's response.
     pub fn replication_mode(&self, follower: NodeId) -> Option<ReplicationMode> {
         let progress = self.raw.raft.prs().get(follower.0)?;
         let next = from_raft_rs_index(progress.next_idx)?;
         match progress.state {
             ProgressState::Snapshot => Some(ReplicationMode::Snapshot),
-            // If the next entry has been purged, raft-rs will notice on the next heartbeat
-            // response.
+            // Send nothing if the follower's next entry has been purged. raft-rs will notice that
+            // when the next heartbeat response arrives.
             _ if progress.is_paused() || next < self.log().first_index() => None,
             ProgressState::Probe => Some(ReplicationMode::Probe(next)),
             ProgressState::Replicate => Some(ReplicationMode::Stream(next)),
@@ -198,8 +198,9 @@ impl RaftRsAdapter {
         self.raw.report_snapshot(follower.0, SnapshotStatus::Failure);
         let first = self.raw.raft.raft_log.first_index();
         if let Some(progress) = self.progress_mut(follower) {
-            // Probe within the retained log first, because no new snapshot is needed if only the
-            // response was lost.
+            // The snapshot may have arrived, with only its response being lost. Probe the follower
+            // with an entry that is still in the log first, because in that case no new snapshot is
+            // needed.
             progress.next_idx = progress.next_idx.max(first);
             progress.pause();
         }

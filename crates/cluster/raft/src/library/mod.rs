@@ -64,8 +64,8 @@ impl RaftRsAdapter {
             applied: commit,
             pre_vote: true,
             skip_bcast_commit: true,
-            // The caller limits the size of a request, because only it knows how large the entries
-            // are.
+            // Disable the size limit of raft-rs. The caller limits the size of each request
+            // instead, because only the caller knows how large the entries are.
             max_size_per_msg: NO_LIMIT,
             ..Config::new(node.0)
         };
@@ -128,12 +128,12 @@ impl RaftRsAdapter {
     }
 
     /// Starts an election. This node must be a voter, and all of its entries must be durable.
-    pub fn campaign(&mut self, ballot: ElectionKind) {
+    pub fn campaign(&mut self, election_kind: ElectionKind) {
         if self.members.is_only_voter(self.node()) {
             // raft-rs would make a sole voter the leader before its new term is durable, so the
             // term could be reused after a crash.
             self.raw.raft.become_candidate();
-        } else if ballot == ElectionKind::Transfer {
+        } else if election_kind == ElectionKind::Transfer {
             self.step_down(self.vote().term);
             self.step_local_message(MessageType::MsgTimeoutNow);
         } else {
@@ -175,8 +175,8 @@ impl RaftRsAdapter {
             return;
         }
         let members = Arc::clone(self.log().members());
-        // Abandon a campaign among the old voters. A removed leader must step down, or raft-rs
-        // panics.
+        // Step down if this node is campaigning, because that election was started with the old set
+        // of voters. A leader that has been removed must also step down, or raft-rs would panic.
         let campaigns = !matches!(self.raw.raft.state, StateRole::Leader | StateRole::Follower);
         if campaigns || !members.is_voter(self.node()) {
             self.step_down(self.vote().term);
@@ -212,8 +212,9 @@ impl RaftRsAdapter {
                 None => {}
             }
         }
-        // Report committed entries as applied. raft-rs only waits for configurations to be applied,
-        // and we adopt those as soon as they commit.
+        // Tell raft-rs that all committed entries have been applied. This is safe because raft-rs
+        // only needs to know when configuration entries are applied, and we apply those as soon as
+        // they commit.
         let log = &self.raw.raft.raft_log;
         self.raw.advance_apply_to(log.committed.min(log.persisted));
         None

@@ -1,5 +1,5 @@
-//! Converts terms and indexes to and from raft-rs. Its numbers are ours plus one, because it
-//! reserves 0 to mean "none".
+//! Converts terms and log indexes to and from their raft-rs representation. raft-rs reserves 0 to
+//! mean "none", so its values are one higher than this crate's.
 
 use aryavarth::{EntryId, EntryIndex, Term};
 

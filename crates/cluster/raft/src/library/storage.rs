@@ -64,8 +64,9 @@ impl raft_rs::Storage for Storage {
         Ok(raft_rs_entry_index(self.log.last()))
     }
 
-    /// Describes the oldest snapshot that would suffice. The caller actually sends its applied
-    /// state, which is at least as recent.
+    /// Returns the metadata of a snapshot at the last purged entry, which is the oldest one that
+    /// lets a follower catch up. The snapshot actually sent contains the current applied state,
+    /// which is at least as recent.
     fn snapshot(&self, _at_least: u64, _to: u64) -> Result<Snapshot> {
         let mut snapshot = Snapshot::default();
         snapshot.mut_metadata().index = raft_rs_entry_index(self.log.last_purged());

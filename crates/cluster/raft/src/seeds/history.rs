@@ -167,10 +167,11 @@ impl History {
     }
 }
 
-/// Checks that a majority would still use the configuration of `leader` after a power failure.
+/// Checks that a majority of the nodes have durably recorded that the membership configuration of
+/// `leader` is committed, so that they would still use it after a power failure.
 pub fn check_commit_is_durable(nodes: &[Node], leader: &Raft) -> CheckResult {
-    // Skip the initial configuration, which needs no commit, and configurations from a snapshot,
-    // whose entry is unknown.
+    // Skip the initial configuration, because it does not need to be committed. Also skip a
+    // configuration that came from a snapshot, because its log entry is unknown.
     let config = leader
         .log()
         .committed_config()

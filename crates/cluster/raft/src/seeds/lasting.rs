@@ -22,11 +22,11 @@ impl PersistentFault {
     pub fn random_for_node(
         random: &mut fastrand::Rng,
         node: usize,
-        other: usize,
+        other_node: usize,
     ) -> PersistentFault {
         use PersistentFault::*;
         let faults = [Slow, CutOff, CannotSend, CannotReceive, LargePacketsLost].map(|it| it(node));
-        faults.get(random.usize(..6)).copied().unwrap_or(CutLink(node, other))
+        faults.get(random.usize(..6)).copied().unwrap_or(CutLink(node, other_node))
     }
 
     pub fn delay(self, from: usize, to: usize) -> u64 {

@@ -138,11 +138,11 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn new(id: NodeId, timeouts: Timeouts, rate: u32) -> Node {
+    pub fn new(id: NodeId, timeouts: Timeouts, clock_rate: u32) -> Node {
         Node {
             id,
             timeouts,
-            rate,
+            rate: clock_rate,
             raft: None,
             idle: None,
             run: 0,
@@ -219,9 +219,9 @@ impl Node {
     }
 
     /// Returns whether the node holds a lease that lets it serve reads locally.
-    pub fn has_lease(&self, now: u64) -> bool {
+    pub fn has_lease(&self, now_millis: u64) -> bool {
         let lease = self.raft.as_ref().filter(|raft| raft.is_ready()).and_then(Raft::lease_expiry);
         let lease = self.idle.as_ref().map_or(lease, IdleMember::lease_expiry);
-        lease.is_some_and(|until| self.local_time(now) < until)
+        lease.is_some_and(|until| self.local_time(now_millis) < until)
     }
 }

@@ -99,9 +99,9 @@ pub struct RaftSimulation {
     loss: u8,
     slowest_disk: u64,
     entries_per_request: usize,
-    /// Percentage of calls that clients skip while faults are being injected. Skipping calls
-    /// creates idle periods, which are the only way for a partitioned node to keep an up-to-date
-    /// log.
+    /// Percentage of calls that clients skip while faults are being injected. This creates periods
+    /// without writes. Only during such a period can a node be partitioned and still have an
+    /// up-to-date log.
     idleness: u8,
     calls: Vec<Call<usize>>,
     reads: Vec<PendingRead>,
@@ -181,8 +181,8 @@ impl RaftSimulation {
         Ok(())
     }
 
-    /// Runs until ten new writes have committed and, unless all messages are delayed, some node
-    /// holds a lease.
+    /// Runs until ten new writes have committed and some node holds a lease. The lease is not
+    /// required if all messages are being delayed.
     fn await_progress(&mut self) -> CheckResult {
         let is_delayed = matches!(self.lasting, Some(PersistentFault::Delay(_)));
         let earlier = self.calls.len();
@@ -439,8 +439,8 @@ impl RaftSimulation {
                 if self.random.u8(..4) > 0 { (leader, other) } else { (other, leader) };
             return PersistentFault::random_for_node(&mut self.random, node, other);
         }
-        // Crash the leader to check that elections also work with round trips of up to three
-        // quarters of a lease.
+        // Crash the leader to force an election. This checks that elections succeed even when a
+        // round trip takes up to three quarters of the lease duration.
         self.crash(leader);
         PersistentFault::Delay(self.random.u64(15..=35))
     }
@@ -509,7 +509,8 @@ impl RaftSimulation {
         let call = self.calls.len();
         let key = self.random.usize(..KEYS);
         let kind = self.random.u8(..6);
-        // Lease reads are never skipped, because they are the only calls that leave a group idle.
+        // Skip some calls so that the group can become idle. Lease reads need not be skipped,
+        // because they are the only calls that do not wake an idle group.
         if !matches!(kind, 2 | 3) && self.now < FAULTS_END && self.random.u8(..100) < self.idleness
         {
             return Ok(());

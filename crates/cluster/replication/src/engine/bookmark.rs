@@ -1,5 +1,5 @@
 //! Persists how much of its first snapshot a new replica has received, so that the transfer can
-//! resume after a restart.
+//! resume after a restart. The record that stores this progress is called a bookmark.
 //!
 //! ```text
 //!  snapshot u64 │ replica u64 │ chunks u64 │ before u64; all ones: none │ splits      little-endian

@@ -59,8 +59,8 @@ pub fn last_entry(data: &EngineStore, shard: ShardId) -> Result<Option<EntryId>>
 ///
 /// # Errors
 /// Fails if the log cannot be read.
-pub fn voter_sets(data: &EngineStore, shard: ShardId) -> Result<Vec<BTreeSet<NodeId>>> {
-    let log = data.replica(shard)?;
+pub fn voter_sets(store: &EngineStore, shard: ShardId) -> Result<Vec<BTreeSet<NodeId>>> {
+    let log = store.replica(shard)?;
     let state = log.state()?;
     let after = |id: Option<EntryId>| id.map_or(EntryIndex(0), |id| id.index.next());
     let mut configs: Vec<_> = state.config.into_iter().map(|(_, config)| config).collect();
@@ -96,22 +96,22 @@ impl ForcedRestart {
     ///
     /// # Errors
     /// Fails if the store is not accepting writes.
-    pub fn write(self, data: &EngineStore) -> Result<()> {
+    pub fn write(self, store: &EngineStore) -> Result<()> {
         let ForcedRestart { shard, base, member, later, heirs, lost, mut effects } = self;
         let config = config_of(std::slice::from_ref(&member))?;
-        let log = data.replica(shard)?;
+        let log = store.replica(shard)?;
         log.save_vote(&vote::encode(Vote { term: base.term, ..Vote::default() }))?;
-        if last_entry(data, shard)?.is_none() {
+        if last_entry(store, shard)?.is_none() {
             if let Some(next) = later.first() {
                 effects.set(split::split_key(shard), split::encode(&[*next].into()));
             }
             // Go through snapshot installation, which removes any records left by an unfinished
             // snapshot.
-            let mut install = data.begin_install(shard)?;
+            let mut install = store.begin_install(shard)?;
             install.chunk(&effects)?;
             return Ok(install.finish(base, &config)?);
         }
-        let known = data.split_off(shard)?;
+        let known = store.split_off(shard)?;
         let is_missed = |other: &ShardId| known.first().is_none_or(|end| other < end);
         let missed: BTreeSet<ShardId> = later.into_iter().filter(is_missed).collect();
         let all = &known | &missed;
@@ -127,14 +127,14 @@ impl ForcedRestart {
             }
         }
         let writes = LogResetWrites { effects, left_behind: &missed - &heirs };
-        // Hold the lock so that a concurrent key removal sees the orphaned keys and the new splits
-        // atomically.
-        let locked = data.splits.as_ref().map(|splits| (splits, splits.notified.lock()));
+        // Hold the lock so that a concurrent key removal sees either both the orphaned keys and the
+        // new splits, or neither.
+        let locked = store.splits.as_ref().map(|splits| (splits, splits.notified.lock()));
         log.reset_with_writes(base, Some((base, &config)), &writes)?;
         if let Some((splits, mut notified)) = locked {
-            data.notify_splits(shard, splits, &mut notified)?;
+            store.notify_splits(shard, splits, &mut notified)?;
         }
-        Ok(data.sync()?)
+        Ok(store.sync()?)
     }
 }
 

@@ -44,8 +44,8 @@ impl EngineStore {
         self.horizon(shard).is_none_or(|horizon| self.has_applied(shard, horizon))
     }
 
-    /// Returns the newest log entry whose writes may have reached this replica through a snapshot,
-    /// or `None` if that record is missing or unreadable.
+    /// Returns the newest log entry whose writes may have reached this replica through a snapshot.
+    /// Returns `None` if the record that stores this entry's ID is missing or unreadable.
     fn horizon(&self, shard: ShardId) -> Option<EntryId> {
         decode(&self.store.get(snapshot_horizon_key(shard)).ok()??)
     }
@@ -55,9 +55,9 @@ impl EngineStore {
         applied.is_some_and(|applied| applied.index >= entry.index)
     }
 
-    /// Adds a record to a snapshot chunk that names the newest log entry whose writes the chunk may
-    /// contain. This is the later of `entry` and the entry recorded by this replica's own last
-    /// snapshot.
+    /// Adds a horizon record to a snapshot chunk. The record identifies the newest log entry whose
+    /// writes the chunk may contain. That is either `entry` or the horizon of the last snapshot
+    /// that this replica received, whichever is later.
     pub(super) fn add_snapshot_horizon_record(
         &self,
         shard: ShardId,
@@ -72,12 +72,13 @@ impl EngineStore {
         }
     }
 
-    /// Removes the record that says how far a snapshot was ahead of the log, once the log has been
-    /// applied up to that point. The record is obsolete by then, so a failure is harmless.
+    /// Removes the shard's snapshot horizon record once the log has been applied up to the horizon.
+    /// This record stores how far a snapshot's data was ahead of the log. It is obsolete by then,
+    /// so a failure to remove it is harmless.
     pub(super) fn remove_obsolete_snapshot_horizon(&self, shard: ShardId) {
         let is_passed = || self.horizon(shard).is_some_and(|it| self.has_applied(shard, it));
-        // Check again under the lock, because a snapshot chunk could concurrently store a later
-        // horizon.
+        // Check again while holding the lock, because an incoming snapshot chunk could concurrently
+        // update the record to a later log position.
         if is_passed()
             && let Some(_incoming) = self.incoming.try_lock()
             && is_passed()

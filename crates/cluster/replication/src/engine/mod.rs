@@ -75,7 +75,8 @@ struct Splits {
 pub struct EngineStore {
     store: KvStore,
     owner: ShardResolver,
-    /// Maps a shard to its index sections. If `None`, scans read the entire log.
+    /// Maps a shard to the sections of the log's section index that cover its keys. If this is
+    /// `None`, scanning a shard reads the entire log.
     sections: Option<ShardSections>,
     alarm: Option<CorruptionCallback>,
     observer: Option<SyncObserver>,
@@ -99,11 +100,11 @@ impl fmt::Debug for EngineStore {
 }
 
 impl EngineStore {
-    /// Wraps `store` for use by Raft groups. `owner` maps each key to its shard.
-    pub fn new(store: KvStore, owner: ShardResolver) -> EngineStore {
+    /// Wraps `store` for use by Raft groups. `shard_resolver` maps each key to its shard.
+    pub fn new(store: KvStore, shard_resolver: ShardResolver) -> EngineStore {
         EngineStore {
             store,
-            owner,
+            owner: shard_resolver,
             sections: None,
             alarm: None,
             observer: None,
@@ -114,20 +115,26 @@ impl EngineStore {
         }
     }
 
-    /// Lets snapshots and removals read only the sections of their shard. All keys of a section
-    /// must belong to the same shard.
+    /// Enables the section index, so that taking a snapshot or removing a replica only has to read
+    /// the sections that belong to its shard. A section is a group of keys, all of which must
+    /// belong to the same shard.
     #[must_use]
-    pub fn with_sections(mut self, of_key: SectionOf, of_shard: ShardSections) -> EngineStore {
-        self.store.enable_section_index(of_key);
-        self.sections = Some(of_shard);
+    pub fn with_sections(
+        mut self,
+        section_for_key: SectionOf,
+        sections_for_shard: ShardSections,
+    ) -> EngineStore {
+        self.store.enable_section_index(section_for_key);
+        self.sections = Some(sections_for_shard);
         self
     }
 
-    /// Sets a callback that is invoked when reading a snapshot, installing one or removing a
-    /// replica detects corruption. It is also invoked for the first entry that cannot be applied.
+    /// Sets a callback that is invoked if corruption is detected while reading a snapshot,
+    /// installing a snapshot or removing a replica. It is also invoked for the first log entry that
+    /// cannot be applied.
     #[must_use]
-    pub fn with_corruption_callback(mut self, alarm: CorruptionCallback) -> EngineStore {
-        self.alarm = Some(alarm);
+    pub fn with_corruption_callback(mut self, callback: CorruptionCallback) -> EngineStore {
+        self.alarm = Some(callback);
         self
     }
 
@@ -196,8 +203,8 @@ impl EngineStore {
         self.empty().retain(|shard| !into.contains(shard));
         (splits.listener)(&into);
         notified.insert(shard, into.clone());
-        // Also report the splits of each new replica. They determine where its key range ends, so
-        // without them it would appear to own too many keys.
+        // Also report the splits of each new replica. Those splits determine where the replica's
+        // key range ends, so it would otherwise appear to own too many keys.
         let is_here = |shard: &ShardId| self.store.existing_replica(*shard).is_some();
         into.into_iter()
             .filter(is_here)
@@ -219,8 +226,8 @@ impl EngineStore {
     }
 
     /// Returns a predicate for the keys that remain in `shard` once the shards in `split_off` are
-    /// split off. Later splits known to this node are ignored, because locally their keys still
-    /// belong to `shard`.
+    /// split off. Any later splits are ignored even if this node knows of them, because in the
+    /// local store the affected keys still belong to `shard`.
     fn keys_of(&self, shard: ShardId, split_off: &BTreeSet<ShardId>) -> split::KeyPredicate {
         if let Some(splits) = &self.splits {
             return (splits.extent)(shard, split_off);

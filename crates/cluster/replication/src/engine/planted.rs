@@ -24,8 +24,8 @@ pub(super) fn triggers_early_purge_bug(up_to: EntryId, state: &ReplicatedState) 
     is_planted(PlantedBug::PurgeTooEarly) && state.applied < Some(up_to)
 }
 
-/// Returns the entry up to which to purge. If the `PurgeTooEarly` bug is enabled, this is the last
-/// entry, even if it has not been applied.
+/// Returns the newest entry to purge, which is normally `up_to`. If the planted bug `PurgeTooEarly`
+/// is enabled, returns the log's last entry instead, even if that entry has not been applied.
 pub(super) fn effective_purge_target(up_to: EntryId, state: &ReplicatedState) -> EntryId {
     let last = state.last.filter(|_| is_planted(PlantedBug::PurgeTooEarly));
     last.unwrap_or(up_to)

@@ -21,7 +21,7 @@ use crate::split;
 /// The keys of other replicas on this node.
 #[derive(Default)]
 struct OtherReplicas {
-    /// The keys of the replicas that are fully initialized.
+    /// Predicates that match the keys owned by the fully initialized replicas.
     whole: Vec<split::KeyPredicate>,
     whole_sections: Vec<Range<u16>>,
     /// The keys of the replicas that are still receiving their first snapshot.
@@ -41,20 +41,21 @@ impl EngineStore {
     /// Removes all keys of `shard`, which has no local replica. This can block for a long time, and
     /// the deletions are not synced.
     ///
-    /// Keys that an in-progress snapshot may own are kept, in which case the shard remains in
-    /// [`shards_pending_cleanup`](EngineStore::shards_pending_cleanup).
+    /// Keys are kept if they may belong to a snapshot that is still in progress. In that case, the
+    /// shard remains in [`shards_pending_cleanup`](EngineStore::shards_pending_cleanup).
     ///
     /// # Errors
-    /// Fails if the store cannot be read or is not accepting writes. After [`Error::Corrupt`], the
-    /// call should be retried, because the shard's corrupt records have then been removed, provided
-    /// that their keys are readable.
+    /// Fails if the store cannot be read or is not accepting writes. The caller should retry after
+    /// [`Error::Corrupt`], because the failed call removes each of the shard's corrupt records
+    /// whose key is readable.
     pub fn clear_shard(&self, shard: ShardId) -> Result<()> {
         if self.store.existing_replica(shard).is_some() {
             // A concurrent split has created a new replica, which now owns the keys.
             return Ok(());
         }
-        // Ignore splits, because the removed replica may not have applied its latest ones. Keys of
-        // split-off shards are then removed too, unless another replica owns them.
+        // Use the shard's key range from before any splits, because the removed replica may not
+        // have applied the most recent splits. The keys of split-off shards are therefore removed
+        // too, unless another replica owns them.
         let keys = self.keys_of(shard, &BTreeSet::new());
         if self.remove_unowned_keys(shard, &BTreeSet::new(), &keys, self.newest()?)?
             == LeftoverKeys::Something
@@ -73,7 +74,8 @@ impl EngineStore {
         coming_in: &BTreeMap<ShardId, usize>,
     ) -> OtherReplicas {
         let mut others = OtherReplicas::default();
-        // Without splits the shard of a key never changes, so no check is needed.
+        // If shards are never split, a key always belongs to the same shard, so there is no need to
+        // check the other replicas.
         let Some(Splits { notified, .. }) = &self.splits else { return others };
         // Hold the lock to exclude concurrent splits, so that every key is attributed to either the
         // old or the new replica.
@@ -95,7 +97,8 @@ impl EngineStore {
         others
     }
 
-    /// Returns the sections of a shard that no other fully initialized local replica owns.
+    /// Returns the index sections of `shard`, excluding those that are owned by another fully
+    /// initialized replica on this node.
     fn unowned_sections(
         &self,
         shard: ShardId,
@@ -111,8 +114,8 @@ impl EngineStore {
         Some(sections)
     }
 
-    /// Removes the `keys` that are no newer than `newest` and are not owned by another local
-    /// replica.
+    /// Removes the keys that match the predicate `keys`, unless they were written after sequence
+    /// number `newest` or are owned by another replica on this node.
     pub(super) fn remove_unowned_keys(
         &self,
         shard: ShardId,
@@ -141,8 +144,9 @@ impl EngineStore {
         coming_in: &BTreeMap<ShardId, usize>,
     ) -> Result<()> {
         if self.splits.is_some() {
-            // Discard the saved progress of interrupted snapshot transfers. The keys that they have
-            // received belong to no replica yet, so this batch may delete some.
+            // Discard the saved progress of interrupted snapshot transfers, because this batch may
+            // delete some of the keys that they have received. Those keys do not belong to any
+            // replica yet.
             let shards = self.store.replicated_shards().into_iter();
             SnapshotResumePoint::remove(
                 &self.store,
@@ -199,8 +203,9 @@ impl EngineStore {
         }
     }
 
-    /// Removes the `keys` that have corrupt records and are not owned by another replica. This
-    /// includes recently written keys, because the version of a corrupt record is unknown.
+    /// Removes the `keys` that have corrupt records and are not owned by another replica. Even
+    /// recently written keys are removed, because a corrupt record's version is unknown and so its
+    /// age cannot be checked.
     fn remove_corrupt(&self, shard: ShardId, keys: &split::KeyPredicate) -> Result<()> {
         let mut scrub = self.store.begin_scrub()?;
         let mut throttle = Throttle::begin();

@@ -27,8 +27,8 @@ const CHUNK_BYTES: u64 = 256 << 10;
 const MAX_SCAN_BYTES_PER_CHUNK: u64 = 32 << 20;
 
 fn chunk_bytes() -> u64 {
-    // Simulated shards are small, so use tiny chunks to let their snapshots be interrupted midway
-    // too.
+    // Use tiny chunks in simulations. Simulated shards are so small that their snapshots could
+    // otherwise never be interrupted midway.
     #[cfg(feature = "simulation")]
     if crate::simulation::Host::current().is_some() {
         return 2 << 10;
@@ -106,8 +106,8 @@ impl Iterator for Export {
         if self.scan.is_none() {
             chunk = planted::maybe_inject_record_loss(chunk);
         }
-        // The commit position covers every change in this chunk, because the engine marks an entry
-        // as committed before it modifies any key.
+        // The current commit index is at or beyond every entry whose changes appear in this chunk,
+        // because the engine marks an entry as committed before it modifies any key.
         let state = self.from.replica(self.shard).and_then(|log| log.state());
         Some(state.map(|state| {
             self.from.add_snapshot_horizon_record(self.shard, state.committed, &mut chunk);
@@ -217,8 +217,9 @@ impl SnapshotInstaller for Install {
             let key = split::split_key(shard);
             let keys: split::KeyPredicate = Arc::new(move |other| keys(other) && other != key);
             self.into.remove_unowned_keys(shard, &split_off, &keys, before)?;
-            // Schedule cleanup for the newly learned split-off shards. Their keys may remain from
-            // before a split that this replica will never apply.
+            // The snapshot may reveal splits that this replica did not know about and will now
+            // never apply. Keys of the shards that were split off may still be in the store, so
+            // schedule their removal.
             let known = self.into.split_off(shard)?;
             writes.left_behind = split_off.difference(&known).copied().collect();
             self.into.empty().retain(|shard| !writes.left_behind.contains(shard));

@@ -81,8 +81,8 @@ fn a_snapshot_for_a_removed_replica_writes_nothing() {
     }
 }
 
-/// Without empty chunks, the receiver would time out while a large store is scanned for a small
-/// shard.
+/// Scanning a large store for the records of a small shard can take a long time. The sender must
+/// send empty chunks meanwhile, or the receiver would time out.
 #[test]
 fn empty_chunks_are_sent_while_no_record_is_found() {
     let store = open();
@@ -134,8 +134,8 @@ fn a_new_replica_with_an_applied_entry_does_not_count_as_empty() {
     assert_eq!(keys(&store), ["sent"]);
 }
 
-/// Returns a store whose shards can be split. The first digit of a key is the highest shard that
-/// can own it.
+/// Returns a store whose shards can be split. The first digit of a key is the number of the
+/// highest-numbered shard that can own that key.
 fn splittable_store(store: &KvStore) -> EngineStore {
     fn section(key: &[u8]) -> u16 {
         split::shard_of(key).map_or_else(|| (key[0] - b'0').into(), |shard| 10 + shard.0)
@@ -195,7 +195,8 @@ fn copying_and_removing_read_about_one_shard() {
     // Subtract one from each chunk's length, because every chunk contains an extra record with the
     // sender's log position.
     let export = |shard| data.export(shard).unwrap().map(|it| it.unwrap().len() - 1).sum::<usize>();
-    // A first export indexes the log, which the maintenance thread would normally have done.
+    // Run one export before measuring, because the first export has to index the log. Normally the
+    // maintenance thread would already have done that.
     export(SHARD);
     let before = disk.bytes_read();
     let size = 100 * 4000;

@@ -46,8 +46,8 @@ struct CachedEntries {
 }
 
 impl EntryCache {
-    pub fn new(all: &EntryCacheBudget) -> EntryCache {
-        EntryCache { kept: Mutex::default(), all: all.clone() }
+    pub fn new(shared_budget: &EntryCacheBudget) -> EntryCache {
+        EntryCache { kept: Mutex::default(), all: shared_budget.clone() }
     }
 
     fn with<T>(&self, act: impl FnOnce(&mut CachedEntries) -> T) -> T {

@@ -84,7 +84,8 @@ pub trait EntryLog: Send + Sync + 'static {
     fn check_room(&self, effects: &WriteBatch) -> Result<()>;
 
     /// Returns whether corrupt regions of the store may contain the current values of unknown keys.
-    /// Until those keys are identified, an entry may fail to apply on this node alone.
+    /// Until those keys are identified, applying a log entry may fail on this node even though it
+    /// succeeds on the others.
     fn hides_keys(&self) -> bool;
 
     /// Returns whether the store is larger than its memory budget, in which case applying an entry

@@ -60,8 +60,8 @@ impl Reporter {
             is_ping_queued: AtomicBool::new(false),
         });
         let weak = Arc::downgrade(&reporter);
-        // Only expect progress while a ping is queued. Otherwise, the sync thread would be blamed
-        // when the ticker that sends the pings is stuck.
+        // Only expect progress while a ping is queued. Otherwise, if the ticker that sends the
+        // pings got stuck, the watchdog would wrongly report the sync thread as stalled.
         watchdog.watch(Activity::SyncThread, move || {
             let reporter = weak.upgrade()?;
             let is_due = reporter.is_ping_queued.load(Ordering::Relaxed);

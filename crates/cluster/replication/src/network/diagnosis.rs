@@ -44,8 +44,8 @@ pub(crate) fn classify_status(status: &Status) -> UnreachableCause {
     error_chain(status).find_map(classify).unwrap_or(UnreachableCause::Unknown)
 }
 
-pub(crate) fn classify_rejection(refusal: PeerRejection) -> UnreachableCause {
-    match refusal {
+pub(crate) fn classify_rejection(rejection: PeerRejection) -> UnreachableCause {
+    match rejection {
         PeerRejection::NoIdentity => UnreachableCause::NotANode,
         PeerRejection::AnotherProtocol => UnreachableCause::IncompatibleRelease,
         PeerRejection::AnotherCluster => UnreachableCause::AnotherCluster,

@@ -1,5 +1,5 @@
-//! The request with which a process that is not yet a node asks an existing member to admit it to
-//! the cluster.
+//! The join request. A process that is not yet a node sends it to an existing member in order to be
+//! admitted to the cluster.
 
 use std::net::IpAddr;
 use std::sync::Arc;

@@ -83,11 +83,15 @@ pub(crate) struct Link {
 }
 
 impl Link {
-    /// Creates a link whose stream is opened lazily by the first request. `dial` supplies the
-    /// client, and is called again if the connection hangs.
-    pub fn start(dial: ClientFactory, signer: IdentityInterceptor, timeouts: LinkTimeouts) -> Link {
+    /// Creates a link whose stream is opened lazily by the first request. `client_factory` supplies
+    /// the client, and is called again if the connection hangs.
+    pub fn start(
+        client_factory: ClientFactory,
+        interceptor: IdentityInterceptor,
+        timeouts: LinkTimeouts,
+    ) -> Link {
         let (queue, asked) = mpsc::unbounded_channel();
-        runtime::spawn(serve(dial, signer, asked, timeouts));
+        runtime::spawn(serve(client_factory, interceptor, asked, timeouts));
         Link { queue }
     }
 
@@ -129,8 +133,8 @@ impl InFlightRequests {
         self.0.lock()
     }
 
-    /// Completes once the peer has been silent for longer than `silence` plus an allowance for the
-    /// size of the oldest unanswered message.
+    /// Completes when the peer has not responded for too long. The timeout is `silence`, extended
+    /// in proportion to the size of the oldest unanswered message.
     async fn wait_for_timeout(&self, silence: Duration) {
         loop {
             tokio::time::sleep(silence / 10).await;

@@ -138,7 +138,8 @@ impl PeerService {
         replica.record_leader_hints(&request);
         let length = request.encoded_len();
         replica.traffic.add_received(length as u64);
-        // Decode on this thread so that a later request cannot reach the group first.
+        // Decode even a large request on this thread, so that a later request cannot overtake it on
+        // the way to the Raft group.
         let request = match length {
             ..=MAX_INLINE_DECODE_BYTES => wire::decode_request(request),
             _ => run_blocking_in_place(|| wire::decode_request(request)),

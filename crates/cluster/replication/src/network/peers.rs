@@ -354,8 +354,13 @@ impl Peers {
     ///
     /// # Errors
     /// Fails if the address is malformed.
-    pub fn client(&self, node: NodeId, address: &str, load: TrafficClass) -> Result<Client> {
-        let endpoint = self.endpoint(address, load)?;
+    pub fn client(
+        &self,
+        node: NodeId,
+        address: &str,
+        traffic_class: TrafficClass,
+    ) -> Result<Client> {
+        let endpoint = self.endpoint(address, traffic_class)?;
         let connector = self.0.connector.clone().ok_or_else(|| Error::Unreachable {
             address: address.to_owned(),
             cause: "not available on a simulated network".to_owned(),

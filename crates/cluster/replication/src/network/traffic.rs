@@ -9,7 +9,8 @@ pub struct TrafficStats {
     pub sent: u64,
 }
 
-/// Accumulates the [`TrafficStats`] of all groups of a node until it is taken.
+/// Accumulates the [`TrafficStats`] of all Raft groups on a node. Taking the statistics resets
+/// them.
 #[derive(Debug, Default)]
 pub(crate) struct TrafficCounter {
     received: AtomicU64,

@@ -85,8 +85,8 @@ impl Drop for SpaceReservation {
 /// Decides whether a replica has enough disk space to accept new log entries.
 pub(crate) struct DiskSpaceAdmission {
     pending: PendingBytes,
-    /// When this follower first and most recently deferred entries since it ran short of disk
-    /// space.
+    /// The times of the first and the latest occasion on which this follower deferred log entries
+    /// during the current shortage of disk space.
     deferrals: Mutex<Option<(BootInstant, BootInstant)>>,
 }
 

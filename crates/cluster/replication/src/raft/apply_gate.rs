@@ -28,9 +28,9 @@ use crate::runtime;
 /// Maximum number of write operations to apply inline, on a thread that also serves other groups.
 /// Each takes about a microsecond.
 const MAX_INLINE_EFFECTS: usize = 500;
-/// Write-locked while a large entry is being applied, which locks the store's index. Threads that
-/// serve other groups check this lock to avoid blocking on the index. It can be global because a
-/// process has only one store, except in tests.
+/// This lock is held for writing while a large entry is being applied, because the store's index is
+/// locked during that time. Threads that also serve other Raft groups check it to avoid blocking on
+/// the index. A global lock suffices because a process has only one store, except in tests.
 static LARGE_APPLY_LOCK: parking_lot::RwLock<()> = parking_lot::RwLock::new(());
 /// Delay before retrying an entry that cannot be applied.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -61,7 +61,7 @@ pub(crate) struct ApplyGate {
     blocked: AtomicBool,
     /// Whether the group has stopped, after which no more records may be written.
     sealed: AtomicBool,
-    /// Notified when the gate is blocked or sealed.
+    /// Notified when `blocked` or `sealed` is set.
     changed: Notify,
 }
 
@@ -74,13 +74,13 @@ struct IncomingSnapshot {
     /// The term of the leader that is sending the snapshot.
     term: Term,
     base: EntryIndex,
-    /// Whether the snapshot has been superseded, either by entries after its base or by a snapshot
-    /// from a newer leader.
+    /// Whether the snapshot has been superseded, either by log entries after the index `base` or by
+    /// a snapshot from a newer leader.
     overtaken: bool,
 }
 
-/// The error for a snapshot that must be aborted, because entries after its base arrived before its
-/// last chunk or because the group has stopped.
+/// The error returned when a snapshot must be aborted. Either log entries newer than the snapshot
+/// arrived before the snapshot was fully received, or the group has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the replica's log is past the snapshot")]
 pub(crate) struct SnapshotSuperseded;
@@ -90,8 +90,9 @@ pub(crate) struct SnapshotSuperseded;
 pub(crate) struct SnapshotInProgress;
 
 impl ApplyGate {
-    /// Acquires exclusive access to the records for a snapshot whose last entry is `base`. Returns
-    /// once no entry is being applied or written. Dropping the permit releases the access.
+    /// Acquires exclusive access to the replica's records in order to receive a snapshot whose last
+    /// entry is `base`. Returns once no entry is being applied or written. Dropping the permit
+    /// releases the access.
     pub async fn begin_snapshot(
         self: &Arc<ApplyGate>,
         term: Term,
@@ -121,8 +122,8 @@ impl ApplyGate {
         }
     }
 
-    /// Applies entries up to `up_to` as soon as the gate allows it. `work` is their number of
-    /// effects (see [`entry_cost`](crate::raft::entry::entry_cost)).
+    /// Applies entries up to `up_to` as soon as the gate allows it. `work` is the number of effects
+    /// in those entries (see [`entry_cost`](crate::raft::entry::entry_cost)).
     ///
     /// If the store contains corrupt records, an entry may be impossible to apply. It is then
     /// retried until the keys of those records are identified or the node is replaced. During that
@@ -205,8 +206,8 @@ impl ApplyGate {
         }
     }
 
-    /// Prevents any further writes to the records, because the shard's next group on this node will
-    /// start from their current state.
+    /// Prevents this Raft group from making any further writes to the shard's records. The next
+    /// group that this node starts for the shard will take over the records in their current state.
     pub fn seal(&self) {
         self.sealed.store(true, Ordering::Release);
         self.changed.notify_waiters();
@@ -247,8 +248,8 @@ impl ApplyGate {
         self.records.read().await
     }
 
-    /// Tries to read-lock the records so that they cannot change. Returns `None` if they are being
-    /// modified.
+    /// Tries to read-lock the replica's records so that they cannot change. Returns `None` if they
+    /// are being modified.
     pub fn lock_records(&self) -> Option<RecordsLock> {
         Arc::clone(&self.records).try_read_owned().ok()
     }
@@ -419,7 +420,8 @@ mod tests {
         assert!(gate.lock_records().is_some());
     }
 
-    /// A snapshot that started during an append would not notice that those entries supersede it.
+    /// If a snapshot could start during an append, it would not detect that the entries being
+    /// appended supersede it.
     #[tokio::test]
     async fn no_snapshot_begins_while_entries_are_appended() {
         let gate = Arc::new(ApplyGate::default());

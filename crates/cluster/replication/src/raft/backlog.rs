@@ -18,8 +18,8 @@ use crate::runtime::BootInstant;
 /// comes first.
 const SAMPLE_EFFECTS: u64 = 128;
 const SAMPLE_TIME: Duration = Duration::from_millis(100);
-/// If an apply step takes longer than this, the slow speed reported during it remains in effect
-/// until the next sample.
+/// If an apply step takes longer than this, the low speed that was reported while the step ran
+/// remains in effect until the next speed sample.
 const LONG_STEP: Duration = Duration::from_secs(1);
 /// Number of pending entries that are tracked individually. Beyond this, small entries are merged,
 /// because a follower that is catching up may store millions of them.
@@ -27,8 +27,8 @@ const SINGLE_ENTRIES: usize = 4096;
 /// Maximum number of write operations per apply step. With longer steps, it would take too long to
 /// notice that the disk has become the bottleneck.
 const MAX_STEP: u64 = 1024;
-/// A replica reports no backlog if it is below both this total time and `NOTABLE_EFFECT_TIME` per
-/// operation.
+/// A replica reports no backlog if it can apply all pending entries in less than this time, and
+/// each operation takes less than `NOTABLE_EFFECT_TIME`.
 const NOTABLE_TIME: Duration = Duration::from_millis(100);
 const NOTABLE_EFFECT_TIME: Duration = Duration::from_micros(100);
 
@@ -57,8 +57,8 @@ struct Sample {
 }
 
 impl Sample {
-    /// Returns a lower bound for the time per operation, because a few slow operations say little
-    /// about the rest.
+    /// Returns a lower bound on the time per operation. A small sample is treated as if it had
+    /// `SAMPLE_EFFECTS` operations, so that a few slow operations do not inflate the estimate.
     fn least_effect_time(self) -> Duration {
         self.time.div_f64(self.effects.max(SAMPLE_EFFECTS) as f64)
     }
@@ -70,8 +70,8 @@ pub(crate) struct BacklogMeter {
     entries: VecDeque<Stored>,
     /// The total number of write operations in `entries`.
     effects: u64,
-    /// The current speed sample. It already counts the operations being applied, but not yet their
-    /// time.
+    /// The current sample of how fast operations are applied. Operations in progress are already
+    /// included in its count, but the time spent on them has not been added yet.
     sample: Sample,
     applying_since: Option<BootInstant>,
     /// The time per write operation in each of the last two samples, newest first.
@@ -87,13 +87,13 @@ impl BacklogMeter {
         }
     }
 
-    pub fn push_entry(&mut self, index: EntryIndex, effects: u64, at: BootInstant) {
+    pub fn push_entry(&mut self, index: EntryIndex, operation_count: u64, at: BootInstant) {
         let is_long = self.entries.len() >= SINGLE_ENTRIES;
         match self.entries.back_mut().filter(|it| is_long && it.effects < SAMPLE_EFFECTS) {
-            Some(last) => (last.index, last.effects) = (index, last.effects + effects),
-            None => self.entries.push_back(Stored { index, effects, at }),
+            Some(last) => (last.index, last.effects) = (index, last.effects + operation_count),
+            None => self.entries.push_back(Stored { index, effects: operation_count, at }),
         }
-        self.effects += effects;
+        self.effects += operation_count;
     }
 
     pub fn truncate_after(&mut self, last: Option<EntryIndex>) {
@@ -101,8 +101,9 @@ impl BacklogMeter {
         self.effects -= self.entries.drain(kept..).map(|entry| entry.effects).sum::<u64>();
     }
 
-    /// Starts an apply step that extends at most to `last`, and may stop earlier to keep the
-    /// estimate current. Returns the step's last entry and its number of write operations.
+    /// Starts a step that applies entries up to `last` at most. The step may end earlier, so that
+    /// the speed estimate stays current. Returns the step's last entry and its number of write
+    /// operations.
     pub fn begin_apply_step(
         &mut self,
         mut last: EntryIndex,
@@ -131,12 +132,14 @@ impl BacklogMeter {
         self.effects -= step.effects;
         self.sample.time += step.time;
         if step.time >= SAMPLE_TIME {
-            // Discard the earlier fast steps, which would mask that the disk has become slow.
+            // This step was slow. Discard the earlier, faster steps from the sample, because they
+            // would hide the fact that the disk has become slow.
             self.sample = step;
         }
         let Sample { effects, time } = self.sample;
-        // Use smaller samples when applying is slow. A low measured speed throttles writes, so only
-        // a few operations may arrive to show that the speed has recovered.
+        // Require fewer operations per sample when entries are being applied slowly. Writes are
+        // throttled in that case, so a recovery in speed must be detectable from just a few
+        // operations.
         let enough = self.effects_in_sample_time().clamp(1, SAMPLE_EFFECTS);
         if effects >= enough || time >= SAMPLE_TIME {
             self.effect_times = [time.div_f64(effects.max(1) as f64), self.effect_times[0]];

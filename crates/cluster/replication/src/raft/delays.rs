@@ -23,16 +23,18 @@ use crate::raft::timing::{Timeout, Timing};
 use crate::runtime::BootInstant;
 use crate::security::identity::NodeId;
 
-/// The backlog towards which [`Backpressure`] steers a majority of the replicas.
+/// The target replication backlog, as a duration. [`Backpressure`] adjusts the write rate so that
+/// the backlog of a majority of the replicas approaches this target.
 const TARGET_BACKLOG: Timeout = Timeout::from_millis(750);
-/// The lag above which a replica is considered *behind*. With 2 s for an election and 1 s for the
-/// lag to be reported, a failover with more lag could block writes for over 5 s.
+/// The lag above which a replica is considered *behind*. An election takes 2 s, and reporting the
+/// lag takes 1 s. With a higher limit, a failover could therefore block writes for over 5 s.
 const MAX_DELAY: Timeout = Timeout::from_secs(2);
-/// Backlogs younger than this are ignored, because their estimate may be based on a different kind
-/// of write.
+/// A replica's apply backlog is ignored until it has lasted this long. Before then, its estimated
+/// duration may be based on earlier writes of a different kind.
 const MIN_AGE: Timeout = Timeout::from_secs(1);
-/// A follower that takes this long to reach the commit position is assumed to be receiving entries
-/// as fast as it can. Its throughput is then measured over periods of this length.
+/// If a follower needs at least this long to catch up to the commit position, it is assumed to be
+/// receiving entries as fast as it can. This is also the interval over which its throughput is then
+/// measured.
 const SATURATION: Timeout = Timeout::from_secs(1);
 
 /// Returns a replica's total lag if it exceeds the limit. `to_store` is the time that the replica
@@ -148,8 +150,9 @@ impl ReplicationLag {
 
     fn measure_intake(&mut self, node: NodeId, bytes: u64, saturation: Duration, now: BootInstant) {
         if self.time_to_store(node) < saturation {
-            // Keep the measured throughput while a shutdown is pending, because the follower would
-            // fall behind again without throttling.
+            // The follower is keeping up, so its measured throughput is normally discarded. Keep it
+            // while a shutdown is pending, because writes are throttled to that rate and the
+            // follower would otherwise fall behind again.
             if !self.expects_stop() {
                 self.intakes.remove(&node);
             } else if let Some(intake) = self.intakes.get_mut(&node) {
@@ -198,8 +201,9 @@ impl ReplicationLag {
             .filter(|_| self.is_current(raft))
     }
 
-    /// Returns the write limits that let the slowest member of the fastest majority keep up.
-    /// Returns `None` if none are needed or this node is not the leader.
+    /// Returns the write limits needed for a majority of the voters to keep up. The limits are
+    /// based on the slowest voter that is needed to form a majority. Returns `None` if no limits
+    /// are needed or this node is not the leader.
     pub fn backpressure(&self, raft: &Raft, timing: Timing) -> Option<Backpressure> {
         if (self.backlogs.is_empty() && !self.expects_stop()) || !self.is_current(raft) {
             return None;
@@ -221,8 +225,8 @@ impl ReplicationLag {
     }
 
     fn backlog_of_majority(&self, voters: &BTreeSet<NodeId>, timing: Timing) -> Option<Backlog> {
-        // Exclude followers that are not receiving entries, because their backlog is empty even
-        // though they do not help the quorum.
+        // Exclude followers that are not receiving entries. Their empty backlog would make them
+        // look up to date, although they contribute nothing to the quorum.
         let receiving =
             voters.iter().filter(|it| self.time_to_store(**it) <= timing.scale(MAX_DELAY));
         let mut backlogs: Vec<_> = receiving.map(|it| self.backlogs.get(it).copied()).collect();
@@ -230,8 +234,9 @@ impl ReplicationLag {
         backlogs.get(voters.len() / 2).copied().flatten()
     }
 
-    /// Returns the fastest majority among the voters that are not about to shut down. The result is
-    /// empty if no voter is shutting down or too few would remain.
+    /// Returns the fastest voters that are not about to shut down, just enough of them to form a
+    /// majority. The result is empty if no voter is shutting down, or if the remaining voters
+    /// cannot form a majority.
     fn majority_after_stop(&self, raft: &Raft, voters: &BTreeSet<NodeId>) -> Vec<NodeId> {
         let stops = |node: &NodeId| {
             self.stopping.contains_key(node) || (self.own_stop && *node == raft.node())

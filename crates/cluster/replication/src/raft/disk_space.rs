@@ -1,4 +1,4 @@
-//! Tracks the disk fullness that followers report in their responses.
+//! Tracks how full the followers' disks are, as reported in their responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,8 +15,8 @@ pub(crate) struct DiskReport {
     /// The number of bytes available after compaction for writes that grow the store. This excludes
     /// the disk space reserve.
     pub room_for_growth: u64,
-    /// The number of bytes available after compaction for deletions, which may also use part of the
-    /// disk space reserve.
+    /// The number of bytes that will be available for deletions after compaction. Deletions may
+    /// also use part of the disk space reserve.
     pub room_for_removes: u64,
 }
 
@@ -35,27 +35,34 @@ impl DiskReport {
     }
 }
 
-/// The disk fullness that each follower last reported, with the send time of the request that it
-/// responded to.
+/// The latest disk space report from each follower. Reports arrive in responses, and each is stored
+/// with the time at which the corresponding request was sent.
 #[derive(Debug, Default)]
 pub(crate) struct FollowerDiskReports(BTreeMap<NodeId, (BootInstant, DiskReport)>);
 
 impl FollowerDiskReports {
-    /// Records the disk fullness that `node` reported in response to a request sent at `sent`.
-    pub fn record_disk_report(&mut self, node: NodeId, sent: BootInstant, report: DiskReport) {
-        let newest = self.0.entry(node).or_insert((sent, report));
-        if newest.0 <= sent {
-            *newest = (sent, report);
+    /// Records the disk fullness that `node` reported in response to a request sent at
+    /// `request_sent_at`.
+    pub fn record_disk_report(
+        &mut self,
+        node: NodeId,
+        request_sent_at: BootInstant,
+        report: DiskReport,
+    ) {
+        let newest = self.0.entry(node).or_insert((request_sent_at, report));
+        if newest.0 <= request_sent_at {
+            *newest = (request_sent_at, report);
         }
     }
 
-    /// Returns how many bytes of entries `follower` can store after compaction, if it has answered.
+    /// Returns how many bytes of entries `follower` can store after compaction, or `None` if it has
+    /// not responded yet.
     pub fn follower_available_bytes(&self, follower: NodeId) -> Option<u64> {
         self.0.get(&follower).map(|(_, report)| report.room_for_removes)
     }
 
-    /// Returns how many bytes of the given kind of write a majority of every voter set can store
-    /// after compaction.
+    /// Returns the number of bytes that a majority of every voter set has room for after
+    /// compaction. `claim` is the kind of write that needs the space.
     ///
     /// Only nodes that have responded after `since` are considered. If they do not form a majority,
     /// the smallest amount that any of them reported is used.
@@ -96,13 +103,13 @@ impl FollowerDiskReports {
     /// Returns the disk fullness of the group as a whole.
     ///
     /// The result is [`DiskFullness::Ample`] as long as a majority of every voter set has room for
-    /// writes that grow the store. Otherwise, it is the state of the fullest disk, and at least
-    /// [`DiskFullness::Tight`]. Nodes that have not responded since `since` do not count towards
-    /// the majority.
+    /// writes that grow the store. Without such a majority, the result is the state of the fullest
+    /// disk, but never better than [`DiskFullness::Tight`]. Nodes that have not responded since
+    /// `since` do not count towards the majority.
     ///
     /// Disks of equal size fill up at about the same time. If one disk is full and no other has
-    /// much space left, the group is therefore considered full too. Otherwise, that replica would
-    /// fall behind permanently.
+    /// much space left, the group is therefore considered full too. Without this rule, the replica
+    /// with the full disk would fall behind permanently.
     pub fn group_disk_fullness(
         &self,
         voters: &[BTreeSet<NodeId>],

@@ -86,15 +86,18 @@ impl IdleGroups {
     }
 
     /// Returns the lease renewals to send to each follower. If the time since a follower last
-    /// responded falls within `notable`, this also changes the `IdlePeriod` token, so that
-    /// observers notice the change.
-    pub fn due_renewals(&self, now: Time, notable: Range<Duration>) -> DueRenewals {
+    /// responded falls within `reportable_silence`, this also changes the `IdlePeriod` token, so
+    /// that observers notice the change.
+    pub fn due_renewals(&self, now: Time, reportable_silence: Range<Duration>) -> DueRenewals {
         let Table { groups, period, disks } = &mut *self.0.lock();
         let mut due = DueRenewals::new();
         for (shard, (idle, _)) in groups {
             for contact in idle.follower_contacts() {
                 due.entry(contact.node).or_default().push((*shard, idle.last_entry_id()));
-                if contact.seen_at.is_some_and(|at| notable.contains(&now.0.saturating_sub(at.0))) {
+                if contact
+                    .seen_at
+                    .is_some_and(|at| reportable_silence.contains(&now.0.saturating_sub(at.0)))
+                {
                     period.0 += 1;
                 }
             }
@@ -103,8 +106,8 @@ impl IdleGroups {
         due
     }
 
-    /// Calls [`IdleMember::renew_lease`] for `shard`. Returns false if the replica is not idle or rejects
-    /// the renewal.
+    /// Calls [`IdleMember::renew_lease`] for `shard`. Returns false if the replica is not idle or
+    /// rejects the renewal.
     pub fn renew_lease(&self, shard: ShardId, renewal: LeaseRenewal, now: Time) -> bool {
         self.0.lock().groups.get_mut(&shard).is_some_and(|(idle, _)| idle.renew_lease(renewal, now))
     }
@@ -129,11 +132,12 @@ impl IdleGroups {
         self.0.lock().disks.insert(node, report);
     }
 
-    /// Returns a token that stays the same for as long as all Raft groups remain idle. `groups` is
-    /// the total number of groups, and the result is `None` unless all of them are idle.
-    pub fn idle_period(&self, groups: usize) -> Option<IdlePeriod> {
+    /// Returns a token that stays the same for as long as all Raft groups remain idle.
+    /// `group_count` is the total number of groups, and the result is `None` unless all of them are
+    /// idle.
+    pub fn idle_period(&self, group_count: usize) -> Option<IdlePeriod> {
         let table = self.0.lock();
-        (table.groups.len() == groups).then_some(table.period)
+        (table.groups.len() == group_count).then_some(table.period)
     }
 }
 

@@ -40,8 +40,8 @@ pub(crate) struct SharedLease {
 }
 
 impl SharedLease {
-    pub fn new(length: Duration) -> SharedLease {
-        SharedLease { newest: RwLock::default(), length, signal: OnceLock::new() }
+    pub fn new(duration: Duration) -> SharedLease {
+        SharedLease { newest: RwLock::default(), length: duration, signal: OnceLock::new() }
     }
 
     pub fn set_signal(&self, signal: Arc<Signal>) {
@@ -62,8 +62,8 @@ impl SharedLease {
 
     /// Returns the lease if it is currently valid.
     pub fn get(&self) -> Option<Lease> {
-        // Read the clock under the lock, so that a lease seen as expired here is also seen as
-        // expired by the next `set`.
+        // Read the clock while holding the lock. This ensures that if the lease appears expired
+        // here, it also appears expired to the next call of `set`.
         let newest = self.newest.read();
         let (term, until) = (*newest)?;
         let now = BootInstant::now();

@@ -25,7 +25,8 @@ use crate::raft::replica::Replica;
 pub struct LogBarrier(pub u64);
 
 impl LogBarrier {
-    /// Returns the write batch for the mark's log entry, which deletes a key that never exists.
+    /// Returns the write batch for the barrier's log entry. The batch has no effect, because it
+    /// only deletes a key that never exists.
     pub fn to_write_batch(self) -> Arc<WriteBatch> {
         let mut effects = WriteBatch::new();
         effects.remove(self.key());
@@ -43,8 +44,8 @@ pub(crate) struct PendingBarriers(Mutex<Vec<Expected>>);
 
 struct Expected {
     key: Vec<u8>,
-    /// The mark's log entry, or `None` until it is appended. The entry may still be truncated
-    /// later.
+    /// The log entry that marks the barrier, or `None` until it is appended. The entry may still be
+    /// truncated later.
     entry: Option<EntryId>,
     reached: oneshot::Sender<(EntryIndex, RecordsLock)>,
 }
@@ -62,16 +63,16 @@ impl PendingBarriers {
         }
     }
 
-    /// Shortens the range `start..end` so that an apply step stops right after the first expected
-    /// mark, and returns the new end.
+    /// Shortens the range `start..end` of entries to apply, and returns its new end. The range
+    /// stops right after the first marker entry that a caller is waiting for.
     pub fn limit_apply_range(&self, start: EntryIndex, end: EntryIndex) -> EntryIndex {
         let all = self.0.lock();
         let ends = all.iter().filter_map(|it| Some(it.entry?.index.next()));
         ends.filter(|end| *end > start).fold(end, Ord::min)
     }
 
-    /// Notifies the callers waiting for a mark at `last`. Call this after applying `last` and
-    /// before applying the next entry.
+    /// Notifies the callers that are waiting for a barrier at log index `last`. Call this after
+    /// applying `last` and before applying the next entry.
     pub fn record_applied(&self, replica: &Replica, last: EntryIndex) {
         let is_passed = |it: &mut Expected| it.entry.is_some_and(|entry| entry.index <= last);
         let passed: Vec<Expected> = self.0.lock().extract_if(.., is_passed).collect();
@@ -90,7 +91,7 @@ impl Group {
     /// proposed yet.
     ///
     /// The returned channel yields the entry's index and a lock that keeps later entries from being
-    /// applied. It may never yield a value.
+    /// applied. There is no guarantee that the channel ever yields a value.
     pub fn register_barrier(
         &self,
         mark: LogBarrier,

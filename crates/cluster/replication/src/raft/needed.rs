@@ -37,8 +37,8 @@ pub(crate) fn min_index_needed_by_followers(raft: &Raft) -> Option<u64> {
     let purged = raft.log().last_purged();
     let can_use_log = |matched: &Option<EntryId>| match matched {
         Some(_) => *matched >= purged,
-        // The log of a follower that has not responded to this leader could end anywhere before the
-        // current term.
+        // This follower has not responded to this leader yet, so its log could end anywhere before
+        // the current term.
         None => purged.is_none_or(|purged| purged.term < raft.term()),
     };
     let needed =

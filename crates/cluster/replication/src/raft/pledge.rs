@@ -6,9 +6,10 @@
 //! ```
 //!
 //! The new replica does not have the entries that the old one acknowledged, but a candidate that is
-//! unaware of the removal still treats it as the old voter. With its vote, the candidate could win
-//! a majority of an outdated configuration and roll back committed entries. To prevent this, the
-//! engine retains a [`PriorReplicaState`] containing the old replica's last vote and last entry id.
+//! unaware of the removal still treats it as the old voter. With the new replica's vote, the
+//! candidate could win a majority of an outdated configuration and roll back committed entries. To
+//! prevent this, the engine retains a [`PriorReplicaState`] containing the old replica's last vote
+//! and last entry id.
 
 use aryavarth::PriorReplicaState;
 use aryavarth_raft::{RequestBody, Response, Vote, VoteChoice};
@@ -34,13 +35,13 @@ pub(crate) fn rejection_for_request(
 
 /// Rejects a leader of `term` if this node's previous replica of the shard had seen a later term.
 /// Without this check, a stale leader could form a quorum under an outdated configuration.
-pub(crate) fn rejection_for_term(pledge: &PriorReplicaState, term: Term) -> Option<Response> {
-    let given = vote::decode(&pledge.vote)?;
+pub(crate) fn rejection_for_term(prior_state: &PriorReplicaState, term: Term) -> Option<Response> {
+    let given = vote::decode(&prior_state.vote)?;
     (term < given.term).then_some(Response::Outdated(given.term))
 }
 
-/// Carries forward the newest vote cast by any of this node's replicas of the shard. Call this
-/// before removing a replica.
+/// Ensures that `log` records the newest vote that this node has cast for the shard, even if an
+/// earlier replica on this node cast it. Call this before removing a replica.
 pub(crate) fn carry_forward_vote(log: &dyn EntryLog) -> aryavarth::Result<()> {
     let state = log.state();
     let own = state.vote.as_deref().and_then(vote::decode);

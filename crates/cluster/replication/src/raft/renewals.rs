@@ -20,8 +20,8 @@ use crate::security::identity::NodeId;
 
 /// Maximum number of renewals per request, which is the width of the bitmask in the response.
 const MAX_RENEWALS_PER_REQUEST: usize = u64::BITS as usize;
-/// After a follower has been unresponsive for this many lease periods, further waiting no longer
-/// changes its reported status.
+/// Once a follower has been unresponsive for this many lease periods, its reported status stays the
+/// same however long the silence lasts.
 const NOTABLE_LEASES: u32 = 8;
 
 /// Sends the lease renewals for all idle groups that this node leads.
@@ -34,10 +34,10 @@ pub(crate) struct LeaseRenewer {
 }
 
 impl LeaseRenewer {
-    pub fn new(context: &NodeContext, served: &ActiveReplicas) -> LeaseRenewer {
+    pub fn new(context: &NodeContext, replicas: &ActiveReplicas) -> LeaseRenewer {
         let node = context.node;
         let timing = context.timing;
-        LeaseRenewer { node, timing, served: served.clone(), idle: context.idle.clone() }
+        LeaseRenewer { node, timing, served: replicas.clone(), idle: context.idle.clone() }
     }
 
     pub fn send_all(&self) {

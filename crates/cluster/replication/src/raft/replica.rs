@@ -102,8 +102,8 @@ pub(crate) struct Replica {
     pub admission: DiskSpaceAdmission,
     pub gate: Arc<ApplyGate>,
     pub marks: PendingBarriers,
-    /// The last vote and last entry of this node's earlier replicas of the shard, which still
-    /// restrict how this one votes.
+    /// The last vote and last log entry of the earlier replicas that this node had of the shard.
+    /// They still restrict how the current replica may vote.
     pub pledge: PriorReplicaState,
     pub transfers: SnapshotTransfers,
     pub needed: FirstNeededIndex,
@@ -224,8 +224,9 @@ impl Replica {
     fn perform(self: &Arc<Self>, actions: DeferredActions) {
         actions.requests.into_iter().for_each(|request| self.send(request));
         let backlog = actions.backlog.map(|mut backlog| {
-            // A replica with a corrupt log lags behind, but throttling writes would not help it
-            // catch up.
+            // If corruption keeps this replica from applying entries, report that its backlog takes
+            // no time. Otherwise, the leader would throttle writes, which would not help the
+            // replica catch up.
             if self.gate.is_blocked() {
                 backlog.effect_time = Duration::ZERO;
             }
@@ -359,7 +360,8 @@ impl Replica {
             received.unwrap_or(Response::Refused)
         });
         self.report_log_conflict(answer);
-        // If the callback is still here, the request was rejected before it reached the Raft core.
+        // If the callback has not been taken, the request was rejected before it reached the Raft
+        // core.
         if let Some(respond) = respond {
             respond(wire::encode_response(answer, DiskReport::from_store(&*self.store)));
         }
@@ -373,8 +375,8 @@ impl Replica {
         });
         let accepted = accepted.unwrap_or(false);
         if accepted {
-            // An idle replica has applied all entries, and no longer receives the heartbeats that
-            // would clear this flag.
+            // Clear the flag here, because an idle replica no longer receives the heartbeats that
+            // normally clear it. The replica cannot be behind, since it has applied all entries.
             self.is_behind.store(false, Ordering::Relaxed);
         }
         accepted

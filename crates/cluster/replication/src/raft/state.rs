@@ -56,7 +56,8 @@ pub(crate) struct ReplicaState {
     pub could_not_commit: bool,
     /// Whether the replica is in the [table of idle groups](crate::raft::idle).
     pub is_idle: bool,
-    /// Set during a step to move the replica into the table of idle groups when the step finishes.
+    /// If this is set while a Raft step is being processed, the replica moves into the table of
+    /// idle groups at the end of that step.
     pub becomes_idle: Option<IdleMember>,
     /// The last entry and the oldest needed index, as announced in the previous heartbeat.
     announced: (Option<EntryId>, Option<u64>),
@@ -74,7 +75,7 @@ pub(crate) struct ReplicaState {
 pub(crate) struct DeferredActions {
     pub requests: Vec<Outgoing>,
     pub answers: Vec<(Response, Responder)>,
-    /// The apply backlog to report in the responses.
+    /// The backlog of unapplied log entries, to be reported in the responses.
     pub backlog: Option<Backlog>,
     pub stopping: bool,
     pub outcomes: Vec<(ProposalCallback, Result<EntryIndex>)>,
@@ -128,8 +129,8 @@ impl ReplicaState {
     }
 
     /// Converts a rejection from the Raft core into this crate's error type.
-    pub fn convert_raft_error(&self, refusal: aryavarth_raft::Error) -> Error {
-        match refusal {
+    pub fn convert_raft_error(&self, error: aryavarth_raft::Error) -> Error {
+        match error {
             aryavarth_raft::Error::NotLeader => {
                 let leader = status::leader(&self.raft);
                 Error::NotLeader { leader: leader.filter(|it| it.node != self.raft.node()) }
@@ -278,8 +279,9 @@ impl ReplicaState {
                     self.could_not_commit |= obstacle == StepDownReason::EntriesLost;
                 }
                 Output::Send(request) => requests.push(request),
-                // This is serious, because the follower may have forgotten a vote or lost entries
-                // that no other node has.
+                // Log this as an error, because a follower that has lost acknowledged entries may
+                // also have forgotten a vote, and it may have held the only remaining copy of those
+                // entries.
                 Output::Lost { follower, entry } => tracing::error!(
                     "node {follower} lost acknowledged log entries ({}, entry {}): its disk was probably \
                      restored from an older copy, and writes may be lost. Never restore a node's directory: move it away \

@@ -47,11 +47,11 @@ pub struct MemberStatus {
     /// The last entry at which the member's log is known to match the leader's. Only set on the
     /// leader.
     pub matched: Option<EntryIndex>,
-    /// How long the member has not responded, or has responded only to heartbeats. Only set on the
-    /// leader.
+    /// How long the member has gone without responding to anything other than heartbeats. Only set
+    /// on the leader.
     pub silent_for: Option<Duration>,
-    /// The time that the member needs to receive and apply all committed entries, if this lag is
-    /// too large for it to replace another replica. Only set on the leader.
+    /// The time that the member needs to receive and apply all committed entries. It is set only on
+    /// the leader, and only if the member lags too far behind to replace another replica.
     pub behind: Option<Duration>,
     /// Whether the member has deferred entries for lack of disk space and has not caught up since.
     /// Only set on the leader.

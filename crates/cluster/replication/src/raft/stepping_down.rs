@@ -60,18 +60,18 @@ pub(crate) struct StallCheck {
 }
 
 impl StallCheck {
-    pub fn new(context: &NodeContext, served: &ActiveReplicas) -> StallCheck {
+    pub fn new(context: &NodeContext, replicas: &ActiveReplicas) -> StallCheck {
         StallCheck {
             watchdog: Arc::clone(&context.watchdog),
             ticks: context.watchdog.track(Activity::Replication),
             syncer: context.syncer.clone(),
-            served: served.clone(),
+            served: replicas.clone(),
         }
     }
 
-    /// Reports the ticker's progress, pings the sync thread, and re-evaluates the watchdog. During
-    /// a stall, returns the shards that this node leads, because they must send full heartbeats
-    /// even if they are idle.
+    /// Tells the watchdog that the ticker is making progress, pings the sync thread, and has the
+    /// watchdog check for stalls. If there is a stall, returns the shards that this node leads,
+    /// because they must send full heartbeats even if they are idle.
     pub fn run(&self) -> Vec<ShardId> {
         self.ticks.advance();
         self.syncer.ping();
@@ -96,7 +96,8 @@ pub(crate) fn transfer_leadership_if_stalled(
     if !state.is_stalled {
         return;
     }
-    // A leader only has a deadline while a transfer is already in progress.
+    // Do not start a second leadership transfer. On a leader, the Raft core has a deadline only
+    // while a transfer is in progress.
     let may_transfer = state.raft.deadline() == Time::NEVER;
     let is_healthy = !answer.stalling
         && !answer.stopping
@@ -113,7 +114,8 @@ pub(crate) fn transfer_leadership_if_stalled(
     }
 }
 
-/// Steps down whenever an entry cannot be applied, until the group stops.
+/// Makes this node give up leadership whenever it cannot apply an entry. Runs until the group
+/// stops.
 pub(crate) async fn step_down_while_blocked(group: Group) {
     let lost = Error::Unknown {
         cause: "the log is corrupt on this node, which can no longer apply the entry",

@@ -47,7 +47,7 @@ impl Ticker {
         let interval = Duration::from_millis(timing.heartbeat);
         let mut heartbeat_at = BootInstant::now() + interval;
         let mut tick_at = heartbeat_at;
-        // The group timeouts that expire before the next heartbeat.
+        // The deadlines of the Raft groups whose timers expire before the next heartbeat.
         let mut deadlines: Vec<(BootInstant, ShardId)> = Vec::new();
         loop {
             tokio::select! {

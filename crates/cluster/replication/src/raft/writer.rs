@@ -41,8 +41,8 @@ use crate::snapshot::sender::send_snapshot;
 const REQUEST_BYTES: u64 = 1 << 20;
 /// Maximum number of entries in one request.
 const REQUEST_ENTRIES: u64 = 1024;
-/// Maximum amount of work, measured in write operations, to write or encode inline on a thread that
-/// also serves other groups.
+/// Maximum number of write operations that are written or encoded inline, on a thread that also
+/// serves other Raft groups.
 const INLINE_WORK: usize = 4096;
 /// Maximum time for which a follower delays appends to let compaction catch up. This must be short,
 /// because it also delays the responses that renew the lease.
@@ -50,7 +50,7 @@ const MAX_COMPACTION_WAIT: Timeout = Timeout::from_millis(100);
 /// Polling interval while a follower waits for compaction to catch up.
 const COMPACTION_RETRY_DELAY: Duration = Duration::from_millis(2);
 
-/// The result of reading entries from the log on behalf of a follower.
+/// The result of reading log entries in order to send them to a follower.
 struct LogRead {
     to: NodeId,
     delivery: ReplicationTask,
@@ -62,7 +62,7 @@ pub(crate) struct Writer {
     syncer: Syncer,
     /// The task that purges corrupt entries.
     purging: Option<JoinHandle<()>>,
-    /// The followers whose entries are being read.
+    /// The followers for which log entries are currently being read.
     reading: BTreeSet<NodeId>,
 }
 

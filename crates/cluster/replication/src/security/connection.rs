@@ -100,12 +100,12 @@ pub(crate) struct Connector {
 }
 
 impl Connector {
-    /// Creates a connector whose connections originate from the local address `from`.
-    pub fn new(from: IpAddr, tls: Tls, secret: Secret, timing: Timing) -> Connector {
+    /// Creates a connector whose connections originate from `local_address`.
+    pub fn new(local_address: IpAddr, tls: Tls, secret: Secret, timing: Timing) -> Connector {
         let mut tcp = HttpConnector::new();
         tcp.set_connect_timeout(Some(Duration::from_millis(timing.connect)));
         tcp.set_nodelay(true);
-        tcp.set_local_address(Some(from));
+        tcp.set_local_address(Some(local_address));
         Connector { tcp, tls, secret }
     }
 }
@@ -124,8 +124,8 @@ impl Service<Uri> for Connector {
         let Connector { mut tcp, tls, secret } = self.clone();
         Box::pin(async move {
             let name = ServerName::try_from(tls.peer_name().map_or(host, str::to_owned))?;
-            // The peer closes the connection after a wrong proof, so each secret is tried on a new
-            // connection.
+            // Try each secret on a new connection, because the peer closes the connection when
+            // authentication fails.
             let keys = secret.keys();
             for key in keys.iter() {
                 poll_fn(|context| tcp.poll_ready(context)).await?;

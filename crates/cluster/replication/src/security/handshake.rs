@@ -28,7 +28,7 @@ use tokio_rustls::{client, server};
 use crate::security::identity::PeerRejection;
 use crate::security::secret::{Key, Secret};
 
-/// Length of a proof in bytes.
+/// Length in bytes of the HMAC with which a node proves that it knows the cluster secret.
 const PROOF_LENGTH: usize = 32;
 /// The response sent to a caller whose proof is wrong.
 const REFUSED: [u8; PROOF_LENGTH] = [0; PROOF_LENGTH];
@@ -47,7 +47,8 @@ impl Key {
     }
 }
 
-/// The side of a connection that sends a proof. A proof from one side is not valid for the other.
+/// Which side of a connection is proving that it knows the cluster secret. A proof made by one side
+/// is not valid for the other.
 #[derive(Clone, Copy)]
 enum End {
     Caller,

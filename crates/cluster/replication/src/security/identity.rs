@@ -1,6 +1,6 @@
 //! The identity of a peer.
 //!
-//! Every request and every answer carries these headers:
+//! Every request and every response carries these headers:
 //!
 //! ```text
 //!  aryavarth-protocol      the caller's protocol version
@@ -18,8 +18,8 @@
 //! [`PeerRegistry`] has for it, and the layer above decides when that address may change.
 //!
 //! A node that has just joined is not in every roster yet, so its address proves nothing. It is
-//! accepted if it agrees on the addresses of the voters. A node that has joined a cluster of copies
-//! names the addresses of those copies, and is refused.
+//! accepted if it agrees on the addresses of the voters. A node that has joined a cluster started
+//! from copied directories reports that cluster's addresses instead, and is refused.
 //!
 //! The headers need no proof: the peer has proven on the connection that it knows the cluster's
 //! secret, see [`handshake`](crate::security::handshake).
@@ -146,17 +146,17 @@ impl PeerRegistry {
         self.members.write().insert(node);
     }
 
-    /// Sets the voters of the meta group. Peers that do not know this node yet compare the
-    /// addresses of these voters with their own.
+    /// Sets the voters of the meta group. A peer that does not know this node yet checks the
+    /// addresses of these voters against the addresses that it has recorded.
     pub fn set_voters(&self, voters: BTreeSet<NodeId>) {
         *self.voters.write() = voters;
     }
 
-    /// Sets the address at which `node` is reached, and from which it is accepted. It overrides the
-    /// address in the configuration of the groups.
+    /// Sets the peer address of `node`, which is used both to connect to the node and to validate
+    /// its incoming messages. It overrides the address stored in the Raft groups' configurations.
     ///
-    /// Whichever process listens there gets the authority of the node, so the caller must have
-    /// evidence that it is that node.
+    /// Any process that listens on this address is trusted as `node`, so the caller must have
+    /// verified the identity of that process.
     pub fn set_address(&self, node: NodeId, address: String) {
         self.addresses.write().insert(node, address);
     }
@@ -199,23 +199,24 @@ impl PeerRegistry {
         others.filter_map(|voter| Some((*voter, self.address(*voter)?))).collect()
     }
 
-    /// Returns the cluster and node id that a peer from another cluster expected to find at this
-    /// node's address, if that has happened. Such a peer has proven that it knows the secret.
+    /// If a peer from another cluster has contacted this node's address, returns the cluster ID and
+    /// node ID that the peer expected to find there. Such a peer has proven that it knows the
+    /// cluster secret.
     pub fn identity_expected_by_peer(&self) -> Option<(ClusterId, NodeId)> {
         self.mistaken_for.get().copied()
     }
 
-    /// Returns the nodes whose addresses were found to be in use by a different cluster since the
-    /// last call. They are recorded because the other process may exit right after responding,
-    /// before a probe can detect it.
+    /// Returns the nodes at whose addresses a process from a different cluster has responded since
+    /// the last call. These responses are recorded because such a process may exit right
+    /// afterwards, before a probe can detect it.
     pub fn take_foreign_cluster_nodes(&self) -> BTreeSet<NodeId> {
         std::mem::take(&mut *self.foreign.write())
     }
 
     /// Records that a call to `node` was refused, for
     /// [`take_foreign_cluster_nodes`](PeerRegistry::take_foreign_cluster_nodes).
-    pub(crate) fn record_rejection(&self, node: NodeId, refusal: PeerRejection) {
-        if refusal == PeerRejection::AnotherCluster {
+    pub(crate) fn record_rejection(&self, node: NodeId, rejection: PeerRejection) {
+        if rejection == PeerRejection::AnotherCluster {
             self.foreign.write().insert(node);
         }
     }
@@ -299,7 +300,8 @@ impl IdentityHeaders {
     pub fn verify_claim(&self, claim: &IdentityClaim) -> Result<Identity, PeerRejection> {
         if claim.identity.cluster != self.identity.cluster {
             if claim.to != NO_NODE {
-                // Only the first case of mistaken identity is recorded.
+                // The peer has mistaken this node for a member of its own cluster. Only the first
+                // such occurrence is recorded.
                 let _ = self.roster.mistaken_for.set((claim.identity.cluster, claim.to));
             }
             return Err(PeerRejection::AnotherCluster);
@@ -317,8 +319,8 @@ impl IdentityHeaders {
         Ok(claim.identity)
     }
 
-    /// Rejects a member that is not at its known address, or an unknown node that disagrees about
-    /// the address of a voter.
+    /// Rejects a known member if it claims a different address from the one on record. Rejects an
+    /// unknown node if the voter addresses that it reports conflict with those on record.
     fn check_address(&self, claim: &IdentityClaim) -> Result<(), PeerRejection> {
         // Older builds do not send an address.
         let Some(address) = &claim.address else { return Ok(()) };

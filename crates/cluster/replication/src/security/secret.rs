@@ -28,8 +28,9 @@ const SEPARATOR: &[u8] = b"---";
 /// Maximum number of secrets in a file. Each one that a peer rejects costs a TLS handshake.
 const MAX_SECRETS: usize = 4;
 
-/// The secrets by which a node recognizes the other nodes of its cluster. Clones share them, so
-/// [`replace`](Secret::replace) affects every later connection. They are never printed.
+/// The secrets by which a node recognizes the other nodes of its cluster. All clones of this value
+/// share the same secrets, so [`replace`](Secret::replace) affects every later connection. The
+/// secrets are never printed.
 #[derive(Clone)]
 pub struct Secret(Arc<RwLock<Arc<[Key]>>>);
 

@@ -194,7 +194,7 @@ impl Tls {
         Ok(Tls { current, peer_name: None })
     }
 
-    /// Expects this name in all peers' certificates.
+    /// Sets the name that every peer's certificate must contain.
     #[must_use]
     pub fn with_peer_name(mut self, name: &str) -> Tls {
         self.peer_name = Some(name.to_owned());
@@ -228,7 +228,8 @@ impl Tls {
     }
 }
 
-/// A failed TLS handshake, with a cause for the status and an explanation for the log.
+/// A failed TLS handshake. `cause` is shown in the cluster status, and `explanation` is written to
+/// the log.
 #[derive(Debug, thiserror::Error)]
 #[error("{explanation}")]
 pub(crate) struct TlsFailure {
@@ -259,7 +260,8 @@ fn classify(error: &Error) -> UnreachableCause {
         Error::AlertReceived(AlertDescription::CertificateExpired) => {
             UnreachableCause::ObserverCertificateExpired
         }
-        // A certificate authority with a known name but a different key causes `DecryptError`.
+        // The peer sends `DecryptError` if this node's certificate authority has the same name as
+        // one that the peer trusts, but a different key.
         Error::AlertReceived(
             AlertDescription::UnknownCA
             | AlertDescription::BadCertificate

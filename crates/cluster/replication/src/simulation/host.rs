@@ -27,7 +27,7 @@ use tokio::time::Instant;
 
 use crate::watchdog::Activity;
 
-/// The rate of an accurate clock, in parts per million.
+/// The speed of a clock that runs neither fast nor slow, in parts per million.
 const MILLION: u128 = 1_000_000;
 /// How often a frozen activity checks whether it may continue.
 const THAW_INTERVAL: Duration = Duration::from_millis(20);
@@ -69,7 +69,8 @@ enum Life {
     Killed,
 }
 
-/// A drifting clock that read `shown` at the instant `at` and has advanced at `rate` since.
+/// A simulated clock that drifts. Its value was `shown` at the instant `at`, and it advances from
+/// there at the speed given by `rate`.
 #[derive(Clone, Copy, Debug)]
 struct Clock {
     at: Instant,
@@ -86,19 +87,24 @@ impl Clock {
 }
 
 impl Host {
-    /// Creates a machine whose clock starts at `shown` and runs at `rate` parts per million of true
-    /// speed.
-    pub fn new(seed: u64, shown: Duration, rate: u32, pace: LatencyRanges) -> Host {
+    /// Creates a machine whose clock starts at `initial_time` and runs at `clock_rate_ppm` parts
+    /// per million of true speed.
+    pub fn new(
+        seed: u64,
+        initial_time: Duration,
+        clock_rate_ppm: u32,
+        latencies: LatencyRanges,
+    ) -> Host {
         install_simulated_clock(|| Host::current().map(|host| host.now()));
         install_random_source(|| Host::current().map(|host| host.random()));
-        let clock = Clock { at: Instant::now(), shown, rate };
+        let clock = Clock { at: Instant::now(), shown: initial_time, rate: clock_rate_ppm };
         let sleepers = Vec::new();
         let tasks = Vec::new();
         let random = Random::new(seed);
         let state = State {
             clock,
             random,
-            pace,
+            pace: latencies,
             effect_time: Duration::ZERO,
             frozen: None,
             life: Life::Running,
@@ -123,7 +129,7 @@ impl Host {
         work()
     }
 
-    /// Makes this host the current one of this thread, until the guard is dropped.
+    /// Sets this host as the calling thread's current host until the returned guard is dropped.
     pub fn make_current(&self) -> CurrentHostGuard {
         CurrentHostGuard(CURRENT.replace(Some(self.clone())))
     }
@@ -157,9 +163,9 @@ impl Host {
 
     /// Converts a duration on this host's clock to true time. The result is rounded up, because
     /// otherwise a sleeping task could wake before its deadline without any time having passed.
-    pub fn to_global_duration(&self, span: Duration) -> Duration {
+    pub fn to_global_duration(&self, local_duration: Duration) -> Duration {
         let rate = u128::from(self.state().clock.rate.max(1));
-        let nanoseconds = (span.as_nanos() * MILLION).div_ceil(rate);
+        let nanoseconds = (local_duration.as_nanos() * MILLION).div_ceil(rate);
         Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(u64::MAX))
     }
 
@@ -181,8 +187,8 @@ impl Host {
         state.random.millis(range)
     }
 
-    pub fn set_latencies(&self, pace: LatencyRanges) {
-        self.state().pace = pace;
+    pub fn set_latencies(&self, latencies: LatencyRanges) {
+        self.state().pace = latencies;
     }
 
     /// Makes every applied write operation take `time`, to simulate a slow disk.
@@ -224,14 +230,14 @@ impl Host {
         }
     }
 
-    pub fn resume(&self, rate: u32) {
+    pub fn resume(&self, clock_rate: u32) {
         let sleepers = {
             let mut state = self.state();
             if state.life != Life::Paused {
                 return;
             }
             state.life = Life::Running;
-            state.clock = Clock { at: Instant::now(), shown: state.clock.now(), rate };
+            state.clock = Clock { at: Instant::now(), shown: state.clock.now(), rate: clock_rate };
             std::mem::take(&mut state.sleepers)
         };
         sleepers.into_iter().for_each(Waker::wake);

@@ -94,7 +94,8 @@ pub struct DeliveryOutcome {
     /// The part of the delay spent queued behind earlier messages on a low-bandwidth link. It does
     /// not count towards the timeout, because a real link only fails if the peer is silent.
     pub queued: Duration,
-    /// The delays of duplicates that arrive over a connection that has since been closed.
+    /// The delay of each duplicate of the message. These duplicates arrive over an old connection
+    /// that has already been closed.
     pub stale_copies: Vec<Duration>,
     /// The delay after which the sender is notified that the connection broke.
     pub breaks: Option<Duration>,
@@ -200,8 +201,8 @@ impl SimNetwork {
         });
     }
 
-    /// Carries one direction of a pipe from the current host, and returns the stream of arriving
-    /// messages. The pipe goes silent once a message is lost.
+    /// Transmits the messages that the current host sends through a pipe, and returns the stream on
+    /// which they arrive. Once a message is lost, no later message is delivered.
     fn carry(&self, route: SimMessage, mut sent: MessageStream) -> MessageStream {
         let network = self.clone();
         let (arriving, mut arrived) = mpsc::channel(PARTS);
@@ -247,8 +248,8 @@ pub(crate) struct SimRoute {
     from: NodeId,
     to: NodeId,
     address: Arc<str>,
-    /// The identity that the receiver checks, or `None` for requests that the listener checks
-    /// itself or accepts from any process.
+    /// The caller's identity, which the receiver verifies. This is `None` if the listener performs
+    /// its own check for the request, or accepts it from any process.
     caller: Option<Arc<IdentityHeaders>>,
 }
 

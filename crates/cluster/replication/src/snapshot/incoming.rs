@@ -6,8 +6,8 @@
 //! ```
 //!
 //! # Invariants
-//! - Only the piece at the current position is accepted, so it is harmless if a broken call still
-//!   delivers pieces.
+//! - Only the piece at the current position is accepted, so it is harmless if pieces still arrive
+//!   from an earlier, interrupted request.
 //! - All chunks before a position reported to the leader are durable.
 
 use std::sync::Arc;
@@ -31,7 +31,8 @@ use crate::snapshot::receiver::{SnapshotHeader, invalid_snapshot_status, run_blo
 use crate::snapshot::sender::MAX_TIMEOUT_FACTOR;
 use crate::store::SnapshotInstaller;
 
-/// Number of inputs that can be queued while a chunk is being written.
+/// Number of messages that can be queued for the receiving task while it is writing a snapshot
+/// chunk.
 const INPUTS: usize = 16;
 
 enum Input {
@@ -111,7 +112,8 @@ impl IncomingSnapshotHandle {
 }
 
 /// Returns the gRPC status to send when the task receiving a snapshot has exited. The status is
-/// retryable, because the transfer may be resumable, as it is after a restart.
+/// retryable, because the sender may be able to resume the transfer, for example after this node
+/// has restarted.
 fn ended<E>(_: E) -> Status {
     Status::unavailable("the replica no longer receives this snapshot")
 }
@@ -131,8 +133,8 @@ impl Incoming {
         replica: Arc<Replica>,
         inputs: &mut mpsc::Receiver<Input>,
     ) -> Result<(), Status> {
-        // Wait one timeout longer than the sender does, because it may need that long to notice the
-        // interruption.
+        // Wait one `snapshot_idle` period longer than the sender does, because the sender may need
+        // that long to notice the interruption.
         let timeout =
             Duration::from_millis(replica.timing.snapshot_idle) * (MAX_TIMEOUT_FACTOR + 1);
         loop {
@@ -177,8 +179,8 @@ impl Incoming {
             return Ok(self);
         }
         let chunk = SnapshotChunk::decode(Bytes::from(std::mem::take(&mut self.partial)));
-        // Substitute the expected chunk number, so that the checksum also verifies that this is the
-        // right chunk.
+        // Verify the checksum using the chunk number that we expect instead of the one that was
+        // sent, so that it also detects a wrong chunk.
         let chunk =
             SnapshotChunk { number: self.chunks, ..chunk.map_err(invalid_snapshot_status)? };
         let records = wire::decode_chunk(&chunk).map_err(invalid_snapshot_status)?;
@@ -194,8 +196,8 @@ impl Incoming {
     }
 }
 
-/// Replaces the log with a snapshot whose chunks have all been written. No entries are applied
-/// until this has finished.
+/// Completes the installation of a snapshot after all its chunks have been written, by resetting
+/// the Raft log to the snapshot's position. No entries are applied until this has finished.
 async fn install_snapshot(
     replica: Arc<Replica>,
     SnapshotHeader { leader, term, base, config, members }: SnapshotHeader,

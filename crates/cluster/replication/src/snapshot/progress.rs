@@ -1,4 +1,4 @@
-//! The unfinished snapshots of a replica, and their progress.
+//! Tracks the progress of a replica's unfinished snapshot transfers.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -40,8 +40,8 @@ pub struct SnapshotProgress {
 impl SnapshotTransfers {
     /// Registers a snapshot transfer to node `to`, which stays registered until the returned guard
     /// is dropped.
-    pub fn begin(&self, to: NodeId, base: EntryIndex) -> ActiveTransfer<'_> {
-        let transfer = Arc::new(Transfer { base, bytes: AtomicU64::new(0) });
+    pub fn begin(&self, to: NodeId, base_index: EntryIndex) -> ActiveTransfer<'_> {
+        let transfer = Arc::new(Transfer { base: base_index, bytes: AtomicU64::new(0) });
         let mut transfers = self.active.lock();
         transfers.insert(to, Arc::clone(&transfer));
         ActiveTransfer { transfers: self, to, transfer }

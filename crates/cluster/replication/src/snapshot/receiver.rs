@@ -1,5 +1,5 @@
-//! Handles one round of a snapshot transfer on the follower, by validating the leader and passing
-//! the pieces to the snapshot's receiving task.
+//! The follower's side of one round of a snapshot transfer. It verifies that the sender is the
+//! leader, and forwards each piece to the task that receives the snapshot.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,7 +38,8 @@ pub(crate) trait SnapshotPartStream:
 impl<S: Stream<Item = Result<proto::SnapshotPart, Status>> + Unpin> SnapshotPartStream for S {}
 
 impl PeerService {
-    /// Receives one round of a snapshot from a leader.
+    /// Receives the next portion of a snapshot from a leader, which sends the snapshot in one or
+    /// more rounds.
     pub async fn receive_snapshot(
         &self,
         mut parts: impl SnapshotPartStream,
@@ -114,8 +115,8 @@ impl PeerService {
         // Skip a snapshot that the log already covers, because its records could overwrite newer
         // ones. This check cannot race, since no entry is applied while the permit is held.
         if is_in_log(replica.log.as_ref(), base) {
-            // The records may be here but not yet durable, for example after an installation whose
-            // sync failed.
+            // Sync the store, because the records may be present but not yet durable. This happens,
+            // for example, if the sync failed when an earlier snapshot was installed.
             let store = Arc::clone(&self.store);
             run_blocking(move || store.sync()).await?;
             return Ok(None);
@@ -148,14 +149,15 @@ impl From<Error> for Status {
     }
 }
 
-/// Returns whether this replica can reach the snapshot's state from its own log.
+/// Returns whether this replica's own log already covers `base`, the snapshot's last entry, which
+/// makes the snapshot unnecessary.
 fn is_in_log(log: &dyn EntryLog, base: EntryId) -> bool {
     log.state().applied.is_some_and(|applied| applied.index >= base.index)
         || log.id_at(base.index) == Some(base)
 }
 
-pub(super) fn invalid_snapshot_status(why: impl ToString) -> Status {
-    Status::invalid_argument(why.to_string())
+pub(super) fn invalid_snapshot_status(reason: impl ToString) -> Status {
+    Status::invalid_argument(reason.to_string())
 }
 
 pub(super) async fn run_blocking<T: Send + 'static>(

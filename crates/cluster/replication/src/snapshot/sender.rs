@@ -32,14 +32,14 @@ use crate::raft::replica::Replica;
 use crate::runtime;
 use crate::snapshot::reader::{self, SnapshotItem};
 
-/// Maximum size of one piece of a chunk, in bytes. A broken connection loses only the piece that it
-/// interrupts.
+/// Snapshot chunks are sent in pieces of at most this many bytes. If the connection breaks, only
+/// the piece in transit is lost.
 const MAX_PIECE_BYTES: usize = 32 << 10;
 /// Number of bytes to send in the first round. Later rounds adapt to the speed of the link.
 const FIRST_ROUND: usize = 512 << 10;
 const LONGEST_ROUND: usize = 16 << 20;
-/// Determines how long an interrupted snapshot transfer can be resumed: it is kept for one second
-/// for each multiple of this many bytes already sent.
+/// Determines how long an interrupted snapshot transfer remains resumable. The time in seconds is
+/// the number of bytes already sent, divided by this value.
 const BYTES_WORTH_A_SECOND: u64 = 1 << 20;
 /// Upper limit for how long an interrupted snapshot is retained, as a multiple of `snapshot_idle`.
 /// The lower limit is `snapshot_idle` itself.
@@ -59,8 +59,9 @@ pub(crate) async fn send_snapshot(replica: Arc<Replica>, peer: Arc<Peer>, ticket
             return;
         }
     }
-    // Keep the snapshot for a while. A leader that needs this follower for its quorum steps down
-    // during an outage and is re-elected afterwards.
+    // Keep the snapshot for a while, so that the transfer can resume. If the leader needs this
+    // follower for its quorum, it steps down while the follower is unreachable but is re-elected
+    // afterwards.
     let Some(outgoing) = outgoing else { return };
     let limit = outgoing.timeout();
     let mark = (outgoing.head.id, outgoing.rounds);
@@ -189,13 +190,14 @@ impl OutgoingSnapshot {
     }
 
     /// Returns how long an interruption may last before the snapshot is abandoned. During that
-    /// time, the leader does not purge entries after the base.
+    /// time, the leader does not purge the log entries that follow the snapshot's base entry.
     fn timeout(&self) -> Duration {
         let worth = Duration::from_secs(self.confirmed_bytes() / BYTES_WORTH_A_SECOND);
         worth.clamp(self.idle, self.idle * MAX_TIMEOUT_FACTOR)
     }
 
-    /// Sends one round of the snapshot. Returns the response for Raft if this was the final round.
+    /// Sends the next portion of the snapshot in one request. If that completes the transfer,
+    /// returns the response to pass on to Raft.
     async fn round(&mut self, peer: &Peer) -> Result<Option<Response>, Status> {
         self.rounds += 1;
         let only_asks = std::mem::replace(&mut self.is_broken, true);
@@ -225,7 +227,8 @@ impl OutgoingSnapshot {
                 answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
             }
         };
-        // Adapt the round size, because network buffers instantly absorb megabytes that a slow link
+        // Adjust the number of bytes per round according to how long this round took. Backpressure
+        // alone is not enough, because network buffers instantly accept megabytes that a slow link
         // cannot deliver within the timeout.
         if begun.elapsed() > 2 * goal {
             self.round_bytes = (self.round_bytes / 2).max(MAX_PIECE_BYTES);
@@ -239,7 +242,8 @@ impl OutgoingSnapshot {
         }
     }
 
-    /// Queues the pieces of one round. This is safe to cancel at any point.
+    /// Queues the snapshot data for one round of the transfer, which is about `round_bytes` bytes.
+    /// This method is cancel safe.
     async fn put_pieces(
         &mut self,
         parts: &mpsc::Sender<proto::SnapshotPart>,
@@ -273,7 +277,7 @@ impl OutgoingSnapshot {
         Ok(())
     }
 
-    /// Drops the chunks before the follower's position.
+    /// Drops the buffered chunks before `position`, which the follower has confirmed receiving.
     fn confirm(&mut self, position: SnapshotPosition) -> Result<(), Status> {
         let count = position.chunk.checked_sub(self.position.chunk);
         let is_kept = |count: &usize| match self.unconfirmed.get(*count) {

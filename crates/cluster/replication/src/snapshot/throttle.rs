@@ -10,11 +10,11 @@ use crate::raft::replica::Replica;
 use crate::runtime::BootInstant;
 use crate::security::identity::NodeId;
 
-/// A voter that lags by more than this many committed entries cannot immediately replace another
-/// one.
+/// A voter that lags by more than this many committed entries cannot immediately take the place of
+/// another voter in the quorum.
 const MAX_LAG: u64 = 4096;
-/// Factor by which pauses are shortened under [`SnapshotUrgency::Degraded`], which makes them at most as
-/// long as the work itself.
+/// With [`SnapshotUrgency::Degraded`], the pauses in a snapshot transfer are divided by this
+/// number. A pause then lasts no longer than the work that preceded it.
 const DEGRADED_DIVISOR: u32 = 16;
 
 /// How urgently a shard needs an additional replica.

@@ -27,7 +27,7 @@ struct Link {
     lifetime: u64,
     /// Bytes that have reached the node.
     carried: AtomicU64,
-    /// The link is down once it has carried this many bytes.
+    /// The link goes down once it has carried this many bytes.
     limit: AtomicU64,
 }
 
@@ -108,7 +108,7 @@ async fn write(cluster: &Cluster, batch: WriteBatch) {
     leader.propose(Arc::new(batch), ProposalPrecondition::Anything).await.unwrap();
 }
 
-/// Writes values that cannot be compressed, and purges their entries.
+/// Writes incompressible values, and then purges the Raft log entries that contain them.
 async fn fill(cluster: &Cluster) {
     let mut random = Random::new(1);
     for number in (0..=VALUES).rev() {
@@ -140,7 +140,8 @@ async fn await_installed(cluster: &Cluster) {
     eventually(has_all).await.expect("the snapshot is installed");
 }
 
-/// Modifies both sent and unsent keys, and relocates all others by compacting the stores.
+/// Modifies some keys that the snapshot has already sent and some that it has not. Then compacts
+/// the stores, which relocates the records of all other keys.
 async fn disturb(cluster: &Cluster) {
     let mut batch = WriteBatch::new();
     batch.remove("0").set("1", "changed").remove("98").set("99", "changed").set("new", "1");

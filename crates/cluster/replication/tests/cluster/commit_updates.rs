@@ -6,8 +6,8 @@ use aryavarth_replication::{ProposalPrecondition, Timing};
 
 use crate::harness::{Cluster, Process, TIMEOUT, batch, eventually};
 
-/// Returns timing with heartbeats too far apart to occur during the test. A standalone commit
-/// update is sent after an eighth of the heartbeat interval.
+/// Returns a `Timing` whose heartbeat interval is so long that no heartbeat occurs during the test.
+/// The leader sends a commit update as a separate message after an eighth of that interval.
 fn slow(heartbeat: Duration) -> Timing {
     let heartbeat = u64::try_from(heartbeat.as_millis()).unwrap();
     let election_min = 3 * heartbeat;
@@ -15,7 +15,8 @@ fn slow(heartbeat: Duration) -> Timing {
     Timing { heartbeat, election_min, election_max, ..Timing::for_local_tests() }
 }
 
-/// Returns timing so slow that no standalone commit update is sent during the test.
+/// Returns timing parameters whose intervals are so long that no commit update is sent as a
+/// separate message during the test.
 fn far_apart() -> Timing {
     slow(TIMEOUT * 20)
 }

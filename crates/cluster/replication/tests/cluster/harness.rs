@@ -83,9 +83,9 @@ impl Process {
         process
     }
 
-    pub fn set_latencies(&self, pace: LatencyRanges) {
+    pub fn set_latencies(&self, latencies: LatencyRanges) {
         let Some(Machine::Simulated(host, _)) = &self.machine else { panic!("not simulated") };
-        host.set_latencies(pace);
+        host.set_latencies(latencies);
     }
 
     pub fn node(&self) -> Arc<Node> {
@@ -144,18 +144,19 @@ impl Drop for Process {
     }
 }
 
-/// Returns the configuration of node `number`, with an address and port that no other test uses.
-pub fn config(number: u8, port: u16) -> NodeConfig {
+/// Returns the configuration of node `node_number`, with an address and port that no other test
+/// uses.
+pub fn config(node_number: u8, port: u16) -> NodeConfig {
     // Install the panic hook here, because every test calls this function for each of its nodes.
     aryavarth_testkit::exit_on_panic_if(|| tokio::task::try_id().is_some());
     NodeConfig {
         identity: Identity {
             cluster: ClusterId(0xC1),
-            node: NodeId(u64::from(number)),
-            incarnation: Incarnation(1000 + u64::from(number)),
+            node: NodeId(u64::from(node_number)),
+            incarnation: Incarnation(1000 + u64::from(node_number)),
         },
         secret: Secret::new("open sesame"),
-        listen: SocketAddr::new(IpAddr::from([127, 0, 0, 10 + number]), port),
+        listen: SocketAddr::new(IpAddr::from([127, 0, 0, 10 + node_number]), port),
         timing: Timing::for_local_tests(),
         tls: None,
         roster: PeerRegistry::default(),
@@ -178,7 +179,7 @@ pub struct Cluster {
 struct Simulation {
     network: SimNetwork,
     links: Arc<Links>,
-    /// Makes calls from the test itself into the groups use simulated time.
+    /// Ensures that simulated time is also used when the test itself calls into the Raft groups.
     _host_of_test: CurrentHostGuard,
 }
 
@@ -237,11 +238,11 @@ impl Cluster {
     }
 
     /// Cuts the links between a node and `others`, in both directions.
-    pub fn cut_links(&self, one: &Process, others: &[&Process]) {
+    pub fn cut_links(&self, node: &Process, others: &[&Process]) {
         let mut cut = self.links().cut.lock();
         for other in others {
-            cut.entry(one.id()).or_default().push(other.id());
-            cut.entry(other.id()).or_default().push(one.id());
+            cut.entry(node.id()).or_default().push(other.id());
+            cut.entry(other.id()).or_default().push(node.id());
         }
     }
 
@@ -250,11 +251,12 @@ impl Cluster {
         self.links().cut.lock().clear();
     }
 
-    pub fn config(&self, number: u8) -> NodeConfig {
-        NodeConfig { tls: self.tls.clone(), timing: self.timing, ..config(number, self.port) }
+    pub fn config(&self, node_number: u8) -> NodeConfig {
+        NodeConfig { tls: self.tls.clone(), timing: self.timing, ..config(node_number, self.port) }
     }
 
-    /// Adds a node with an empty group that is not a member yet.
+    /// Starts a node and creates an empty replica on it. The node is not yet a member of the Raft
+    /// group.
     pub async fn add(&mut self, number: u8) -> &Process {
         let process = self.start_node(self.config(number), SimStore::new(SHARD)).await;
         let node = process.node();
@@ -270,8 +272,8 @@ impl Cluster {
     }
 
     /// Kills and removes a node.
-    pub fn kill(&mut self, place: usize) -> (NodeConfig, SimStore) {
-        self.processes.remove(place).kill()
+    pub fn kill(&mut self, node_index: usize) -> (NodeConfig, SimStore) {
+        self.processes.remove(node_index).kill()
     }
 
     /// Writes a key through the current leader, retrying until the write is acknowledged.

@@ -80,8 +80,8 @@ async fn only_voters_vote_and_only_the_leader_changes_members() {
     assert!(matches!(lead.initialize(&members).await, Err(Error::Change { .. })));
 }
 
-/// A follower that was partitioned before another node's removal still regards that node as a
-/// voter, so it must not be able to win with that node's vote.
+/// A follower that was partitioned before another node was removed still regards that node as a
+/// voter. The follower must not be able to win an election with the removed node's vote.
 #[tokio::test(start_paused = true)]
 async fn a_replica_that_returns_empty_votes_as_before() {
     let mut cluster = Cluster::start(3).await;

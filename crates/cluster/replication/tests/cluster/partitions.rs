@@ -27,8 +27,8 @@ async fn two_of_five_are_no_majority() {
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_that_reaches_a_minority_is_replaced() {
-    // One of five nodes is down. The leader can reach only one other node, whose vote the remaining
-    // two need to elect a new leader.
+    // One of five nodes is down, and the leader can reach only one of the others. The remaining two
+    // nodes need that node's vote to elect a new leader.
     let mut cluster = Cluster::start(5).await;
     cluster.put("k", "1").await;
     let leader = cluster.leader().await;

@@ -25,7 +25,8 @@ async fn hello(from: &Process, to: &Process) -> Result<aryavarth_replication::Id
     from.run(async move { node.fetch_identity(&address).await }).await
 }
 
-/// Returns why `from` cannot connect to the node `expected` at the address of `to`.
+/// Returns the reason why `from` cannot connect to the address of `to`, where it expects to find
+/// the node with the id `expected`.
 async fn diagnose(from: &Process, expected: u64, to: &Process) -> Option<UnreachableCause> {
     let node = from.node();
     let address = to.address();
@@ -58,8 +59,8 @@ async fn a_probe_finds_what_is_wrong_with_the_process_at_an_address() {
         assert_eq!(diagnose(member, 2, &other).await, expected);
         let in_return = match expected {
             Some(UnreachableCause::AnotherNode) => continue,
-            // When the caller has the wrong data directory, the diagnosis must not blame the member
-            // that it called.
+            // If the probing node itself has the wrong data directory, its diagnosis must not blame
+            // the member that it probed.
             Some(UnreachableCause::AnotherDirectory) => Some(UnreachableCause::Unknown),
             same => same,
         };

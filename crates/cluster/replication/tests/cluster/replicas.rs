@@ -33,13 +33,13 @@ type Effects = Vec<(u16, Option<usize>)>;
 
 #[derive(Clone, Debug)]
 enum Step {
-    /// Commits an entry in the shard that owns the first of these keys.
+    /// Commits these writes as one log entry, in the shard that owns the first key written.
     Commit(Effects),
     /// Commits a split that creates the given shard from the one that currently owns its keys.
     Split(u16),
     /// A node receives more committed entries of a shard.
     Copy(usize, u16, usize),
-    /// A node receives an entry that will be truncated.
+    /// A node receives an uncommitted entry, which will later be truncated from its log.
     Overrule(usize, u16, Effects),
     /// A node applies its entries for a shard, except for the given number of most recent ones.
     Apply(usize, u16, usize),
@@ -89,8 +89,8 @@ type Values = BTreeMap<u16, String>;
 /// The committed entries of a group, each with the shard's contents after that entry.
 type Committed = Vec<(EntryId, Arc<WriteBatch>, Values)>;
 
-/// Returns the shard that owns the keys of shard `home`, given that only the shards in `open`
-/// exist.
+/// Returns the shard that currently owns the keys that will eventually belong to shard `home`.
+/// `open` is the set of shards that exist so far.
 fn owner(open: &BTreeSet<ShardId>, home: u16) -> ShardId {
     open.range(..=ShardId(home)).next_back().copied().unwrap_or(ShardId(1))
 }
@@ -157,8 +157,8 @@ impl Node {
         self.data.log(shard).unwrap().state().applied
     }
 
-    /// Returns whether a local replica still contains the keys of `shard` because it has not yet
-    /// applied the corresponding split.
+    /// Returns whether the keys of `shard` are still part of another local replica, which has not
+    /// yet applied the split that created `shard`.
     fn covers(&self, shard: ShardId) -> bool {
         self.data.shards().into_iter().filter(|here| *here < shard).any(|here| {
             let splits = self.data.known_splits(here);
@@ -463,8 +463,8 @@ impl World {
     }
 }
 
-/// A node that has dropped both halves of a split shard then receives a snapshot of the original
-/// shard from before the split.
+/// After a shard is split, a node drops its replicas of both halves. It then receives a snapshot of
+/// the original shard that was taken before the split.
 #[test]
 fn keys_from_before_a_split_are_removed_again() {
     let mut world = World::new();

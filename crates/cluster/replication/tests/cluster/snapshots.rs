@@ -181,8 +181,8 @@ async fn only_applied_entries_are_purged() {
     assert_eq!(process.records()[&b"k"[..]], b"2");
 }
 
-/// If the sole voter cannot read an entry, no other node has a copy, so a new replica must be able
-/// to do without it.
+/// If an entry is corrupt on the only voter, no intact copy of it exists. A new replica must
+/// therefore be able to catch up without that entry.
 #[tokio::test(start_paused = true)]
 async fn a_new_replica_does_not_need_the_corrupt_entries_of_the_only_voter() {
     let mut cluster = Cluster::start(1).await;

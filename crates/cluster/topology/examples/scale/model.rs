@@ -49,7 +49,7 @@ pub struct ConvergenceStats {
     /// Peak number of concurrent copies.
     pub most_copies: usize,
     pub hand_overs: usize,
-    /// Number of polls that found nothing to do immediately.
+    /// Number of times that the reconciler was polled and had no step ready to run.
     pub rounds: usize,
     /// Simulated time until convergence.
     pub took: Duration,
@@ -79,8 +79,8 @@ fn new_node(id: NodeId) -> Result<NewNode> {
 }
 
 impl Model {
-    /// Builds a fully converged cluster of `nodes` nodes. It is grown from a single node in at most
-    /// a hundred increments, because which nodes share groups depends on the cluster's history.
+    /// Builds a fully converged cluster of `nodes` nodes. Replica placement depends on a cluster's
+    /// history, so the cluster is grown from a single node, in at most a hundred steps.
     pub fn new_converged(
         nodes: u64,
         shards: u16,

@@ -13,8 +13,8 @@ pub(super) struct Reader<'b> {
 }
 
 impl Writer {
-    pub fn new(start: [u8; 2]) -> Writer {
-        Writer(start.to_vec())
+    pub fn new(header: [u8; 2]) -> Writer {
+        Writer(header.to_vec())
     }
 
     pub fn finish(self) -> Vec<u8> {
@@ -62,9 +62,9 @@ impl Writer {
         nodes.iter().for_each(|&node| self.write_node_id(node));
     }
 
-    pub fn write_move(&mut self, step: &ReplicaMove) {
-        self.write_node_set(&step.add);
-        self.write_node_set(&step.remove);
+    pub fn write_move(&mut self, replica_move: &ReplicaMove) {
+        self.write_node_set(&replica_move.add);
+        self.write_node_set(&replica_move.remove);
     }
 
     pub fn write_address(&mut self, address: &Address) {
@@ -91,8 +91,8 @@ impl Writer {
 }
 
 impl<'b> Reader<'b> {
-    pub fn new(bytes: &'b [u8], what: &'static str) -> Reader<'b> {
-        Reader { bytes, offset: 0, what }
+    pub fn new(bytes: &'b [u8], description: &'static str) -> Reader<'b> {
+        Reader { bytes, offset: 0, what: description }
     }
 
     pub fn malformed_error(&self, detail: &'static str) -> Error {

@@ -4,9 +4,9 @@
 //!  three nodes, three copies ─▶ one is drained ─▶ two nodes hold one copy of each shard, not two
 //! ```
 //!
-//! Such a drain could not finish until another node joined, so it is rejected immediately. The
-//! check compares each group's current live replicas with the placement that would result without
-//! the node.
+//! A drain that would reduce the number of replicas could not finish until another node joined, so
+//! it is rejected immediately. The check compares each group's current live replicas with the
+//! placement that would result without the node.
 
 use super::desired_placement;
 use crate::error::{Error, Result};
@@ -99,7 +99,8 @@ mod tests {
 
     #[test]
     fn copies_beyond_the_factor_may_go() {
-        // The factor was just lowered from five to three, and no replica was removed yet.
+        // The replication factor was just lowered from five to three, and no replica has been
+        // removed yet.
         let topology = holding(3, 5, &[1, 2, 3, 4, 5]);
         assert_eq!(loss(&topology, 5), None);
         assert_eq!(loss(&holding(5, 5, &[1, 2, 3, 4, 5]), 5), Some((1, 5, 3)));
@@ -118,8 +119,8 @@ mod tests {
 
     #[test]
     fn copies_that_never_existed_are_not_lost() {
-        // Each group has only one replica: a two-node cluster never has more, and this three-node
-        // cluster has not replicated yet.
+        // In both cases each group has only one replica. A two-node cluster never has more than
+        // one, and the three-node cluster has not created its other replicas yet.
         assert_eq!(loss(&holding(3, 2, &[1]), 2), None);
         assert_eq!(loss(&holding(3, 3, &[1]), 2), None);
         // The last node keeps its replicas.
@@ -132,7 +133,8 @@ mod tests {
         set_node_state(&mut topology, 3, NodeState::Gone);
         assert_eq!(loss(&topology, 3), None);
         assert_eq!(loss(&topology, 2), Some((1, 2, 1)));
-        // Three replicas would be kept, two of them on gone nodes.
+        // After the drain, the shard would keep three replicas, but two of them would be on nodes
+        // in the `Gone` state.
         let mut topology = holding(5, 5, &[1, 2, 3, 4, 5]);
         set_node_state(&mut topology, 4, NodeState::Gone);
         set_node_state(&mut topology, 5, NodeState::Gone);

@@ -44,8 +44,9 @@ pub fn balance_leaders(choices: &[LeaderCandidates]) -> Vec<Option<NodeId>> {
 /// new leader.
 ///
 /// An overloaded node is relieved by a chain of transfers that ends at a node with spare capacity.
-/// Each transfer shortens the chain for the busiest such node without making any other node equally
-/// busy, so repeatedly calling this function and executing the transfer always terminates.
+/// Each transfer shortens the chain of the busiest node that can be relieved, without making any
+/// other node equally busy. A loop that calls this function and executes each transfer therefore
+/// always terminates.
 pub fn next_transfer(choices: &[LeaderCandidates]) -> Option<(usize, NodeId)> {
     let spread = Spread::new(choices);
     let mut chosen = spread.leaders.iter().zip(choices).enumerate();
@@ -53,8 +54,8 @@ pub fn next_transfer(choices: &[LeaderCandidates]) -> Option<(usize, NodeId)> {
         let to = leader.filter(|_| choice.current.is_some() && choice.current != *leader)?;
         Some((index, to))
     });
-    // Start a chain of leadership transfers with its last transfer, because only the final
-    // recipient has spare capacity.
+    // When balancing requires a chain of leadership transfers, perform the last transfer first,
+    // because only the node at the end of the chain has spare capacity.
     misplaced.or_else(|| spread.next_chain()?.first().copied()).or_else(|| spread.idle_node())
 }
 
@@ -64,8 +65,8 @@ struct Spread<'c> {
     load: BTreeMap<NodeId, u64>,
 }
 
-/// Search state that maps each reached node to the group it would receive and the node that gives
-/// it up.
+/// The state of a search for a chain of leadership transfers. Maps each visited node to the group
+/// whose leadership it would receive, and to the node that would hand it over.
 type Steps = BTreeMap<NodeId, (usize, NodeId)>;
 
 /// Maps each node to the groups that it could hand off, each with its candidate leaders.
@@ -115,7 +116,8 @@ impl<'c> Spread<'c> {
         found
     }
 
-    /// Finds a chain of transfers for the busiest node that can be relieved.
+    /// Finds a chain of leadership transfers that takes load off a node, trying the busiest nodes
+    /// first.
     fn next_chain(&self) -> Option<Vec<(usize, NodeId)>> {
         let lightest = self.choices.iter().map(|it| it.weight).filter(|it| *it > 0).min()?;
         let least = *self.load.values().min()?;
@@ -134,14 +136,15 @@ impl<'c> Spread<'c> {
         Some(chain)
     }
 
-    /// Finds the shortest chain of transfers that relieves `start`, using breadth-first search.
-    /// Returns `(group, new leader)` pairs, last link first.
+    /// Uses breadth-first search to find the shortest chain of leadership transfers that reduces
+    /// the load on `start`. Returns the transfers as `(group, new leader)` pairs, in reverse order.
     fn chain(&self, exits: &Exits<'_>, start: NodeId) -> Option<Vec<(usize, NodeId)>> {
         let ceiling = rebalance_threshold(self.load[&start]);
         let weight = |index: usize| self.choices[index].weight;
         let mut steps = Steps::new();
-        // The search frontier. Each node is paired with its excess load, and must hand off a group
-        // that weighs more than that.
+        // The frontier of the breadth-first search, as pairs of a node and its excess load. To
+        // continue the chain, a node must hand off a group whose weight is greater than that
+        // excess.
         let mut level = vec![(start, 0)];
         while !level.is_empty() {
             let mut links = Vec::new();
@@ -182,7 +185,8 @@ impl<'c> Spread<'c> {
         })
     }
 
-    /// Lists the groups that each node could hand off, with their candidate leaders.
+    /// For each node, lists the groups whose leadership it could transfer, together with the
+    /// candidates for each group's new leader.
     fn exits(&self) -> Exits<'_> {
         let mut exits = Exits::new();
         for (index, (leader, choice)) in self.leaders.iter().zip(self.choices).enumerate() {

@@ -10,9 +10,9 @@
 //! active nodes, the largest odd number that fits. A two-node cluster therefore stores one replica
 //! of each group: two voters need both for a quorum, so losing either would stop the group.
 //! Likewise, four nodes store at most three. When a node is gone, its groups keep all their live
-//! replicas, and it stays a voter until another node can replace it ([`desired_voter_count`]). The exception
-//! is the meta group, which drops a node that an operator has removed if it has enough replicas
-//! without it.
+//! replicas, and it stays a voter until another node can replace it ([`desired_voter_count`]). The
+//! exception is the meta group, which drops a node that an operator has removed if it has enough
+//! replicas without it.
 //!
 //! **Drains.** A draining node keeps each required replica until an active node can take it over,
 //! unless the drain is forced. Losing another node during a drain therefore costs only that node's
@@ -122,8 +122,8 @@ struct PlannedNode {
 struct PlannedGroup {
     /// The active nodes that held a replica before planning began.
     before: Vec<usize>,
-    /// Inactive voters to retain if there are too few active nodes, with draining nodes ahead of
-    /// gone ones.
+    /// Voters on inactive nodes, which are retained if there are too few active nodes. Draining
+    /// nodes are listed before nodes that are gone.
     reserves: Vec<NodeId>,
     voters: Vec<usize>,
     size: usize,
@@ -164,8 +164,8 @@ impl Plan {
             let mut gone = &outcome & &gone;
             let required = topology.required_replicas(shard);
             if shard == META_GROUP && before.len() >= usize::from(required.get()) {
-                // The meta group has enough voters without removed nodes, so drop them. Otherwise
-                // they would remain voters until another node joins.
+                // Drop the removed nodes from the meta group, because it has enough voters without
+                // them. Otherwise they would remain voters until another node joins.
                 gone.retain(|node| !topology.is_leaving(*node));
             }
             // A replica on a draining node also counts as live, provided that an active node can
@@ -267,8 +267,8 @@ impl Plan {
         has_moved
     }
 
-    /// Chooses a group to move off node `from`, and the lightest node that can take it while
-    /// staying lighter than `from` is now.
+    /// Chooses a group to move off node `from`, and a node to receive it. The recipient is the
+    /// least loaded node whose load after the move would still be below the current load of `from`.
     fn find_rebalancing_move(
         &self,
         from: usize,
@@ -288,12 +288,13 @@ impl Plan {
             });
             let partners = LazyCell::new(|| self.partners(to));
             let best = movable.min_by_key(|(_, PlannedGroup { before, voters, weight, .. })| {
-                // Prefer moves that copy no extra data, either because the replica has not been
-                // created yet or because it returns to the node that already has it.
+                // Prefer moves that require no extra copying. That is the case if the replica has
+                // not been created yet, or if the move returns it to a node that already has its
+                // data.
                 let copies = i8::from(before.contains(&from)) - i8::from(before.contains(&to));
                 let gain = (room(to) - weight).min(*weight);
-                // Prefer groups whose voters rarely share groups with the destination, so that a
-                // node's load and repair work can be spread over many peers.
+                // Prefer to move a group whose voters have few groups in common with the
+                // destination node. This spreads each node's load and repair work over many peers.
                 let shared: usize = voters.iter().map(|&node| partners[node]).sum();
                 (copies, Reverse(gain.checked_ilog2()), shared)
             });

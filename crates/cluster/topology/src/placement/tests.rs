@@ -232,8 +232,8 @@ fn topologies(
         })
 }
 
-/// Finds, by brute force, the fewest new replicas needed to give every group its size and balance
-/// the nodes.
+/// Finds, by brute force, the smallest number of new replicas with which every group reaches its
+/// size in `sizes` and all nodes are evenly loaded.
 fn fewest_additions(topology: &Topology, sizes: &[usize]) -> usize {
     let nodes: Vec<_> = topology.nodes_in_state(NodeState::Active).into_iter().collect();
     let before: Vec<_> = topology.groups().map(|(_, group)| group.voters.clone()).collect();

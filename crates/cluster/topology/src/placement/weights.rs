@@ -49,9 +49,9 @@ impl Weights {
         )
     }
 
-    pub fn from_topology(topology: &Topology, quantity: BalanceMetric) -> Weights {
+    pub fn from_topology(topology: &Topology, metric: BalanceMetric) -> Weights {
         let map = topology.shards();
-        let text = topology.settings().get(quantity.setting_name());
+        let text = topology.settings().get(metric.setting_name());
         text.and_then(|text| Weights::parse(text, map)).unwrap_or_else(|| Weights::uniform(map))
     }
 
@@ -72,7 +72,7 @@ impl Weights {
         map.shards().map(weigh).collect::<Option<_>>().map(Weights)
     }
 
-    /// Returns the weight of a group, which is 0 only for the meta group.
+    /// Returns the weight of a Raft group. Only the meta group has a weight of 0.
     pub fn weight_of(&self, shard: ShardId) -> u64 {
         self.0.get(&shard).copied().unwrap_or(0)
     }
@@ -82,15 +82,16 @@ impl Weights {
     }
 
     /// Returns the topology change that records these weights.
-    pub fn to_topology_change(&self, map: ShardMap, quantity: BalanceMetric) -> TopologyChange {
+    pub fn to_topology_change(&self, map: ShardMap, metric: BalanceMetric) -> TopologyChange {
         let pairs = self.0.iter().map(|(shard, weight)| format!("{shard}:{weight}"));
         let value = (*self != Weights::uniform(map)).then(|| pairs.collect::<Vec<_>>().join(" "));
-        TopologyChange::SetSetting { name: quantity.setting_name().to_owned(), value }
+        TopologyChange::SetSetting { name: metric.setting_name().to_owned(), value }
     }
 }
 
-/// Returns the weight that a node must stay below after taking load from a node of the given
-/// `weight`. The threshold includes a margin, to avoid moves with negligible benefit.
+/// Returns the threshold for moving load away from a node with the given `weight`. The receiving
+/// node's weight must still be below this threshold after the move. The threshold includes a
+/// margin, to avoid moves with negligible benefit.
 pub(super) fn rebalance_threshold(weight: u64) -> u64 {
     weight - weight / 64
 }

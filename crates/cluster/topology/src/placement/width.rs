@@ -7,9 +7,9 @@
 //! ```
 //!
 //! Having fewer shards is faster, because more clients share each Raft log entry. Shards are
-//! therefore halved only until a whole number of them comes close to one host's share. The
-//! calculation counts hosts rather than nodes, because nodes on one host share its CPUs, and extra
-//! shards there would only add overhead.
+//! therefore halved only until each host can be given roughly its fair share of the data in whole
+//! shards. The calculation counts hosts rather than nodes, because nodes on one host share its
+//! CPUs, and extra shards there would only add overhead.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ const FEW_HOSTS: usize = 3;
 /// Minimum number of shards per host in larger clusters, which leaves room to balance skewed data
 /// and load.
 const SHARDS_PER_HOST: usize = 3;
-/// Maximum share of the busiest host, as a percentage of the mean.
+/// Maximum share of the data that any one host may get, as a percentage of the mean share per host.
 const MOST_PERCENT: usize = 115;
 /// Shards with fewer slots than this are not split further just to improve balance.
 const FEWEST_SLOTS: usize = 64;
@@ -57,8 +57,9 @@ pub fn max_ranges_per_shard(topology: &Topology) -> u16 {
         width = all.div_ceil(3);
     }
     loop {
-        // Allow one extra slot range for rounding. An uneven split may have left another shard one
-        // range wider than this one, and the same can be true of that shard's halves.
+        // Allow a shard to own one more slot range than `width`, to account for rounding. Splitting
+        // an odd number of ranges leaves one half with an extra range, and the same can happen when
+        // that half is split again.
         if widest < all && width + 1 < widest && suits(usize::from(width) + 1, all.into()) {
             return width + 1;
         }
@@ -73,8 +74,8 @@ fn count_hosts<'t>(nodes: impl Iterator<Item = &'t Node>) -> usize {
     nodes.map(|node| node.peer.host()).collect::<BTreeSet<_>>().len()
 }
 
-/// Returns whether shards of the given width can spread `all` ranges evenly enough over `hosts`
-/// hosts.
+/// Returns whether a total of `all` slot ranges can be spread evenly enough over `hosts` hosts if
+/// each shard holds `width` ranges.
 fn divides(width: usize, all: usize, hosts: usize) -> bool {
     if hosts <= 1 {
         return true;

@@ -78,8 +78,8 @@ impl View<'_> {
         let answers = |node: &&NodeId| **node == seen.leader || self.observed.reaches(**node);
         let answering = voters.iter().filter(answers).count();
         assert!(2 * answering > voters.len(), "shard {shard} loses its majority");
-        // Check safety only before the voters have changed. Once a new node has a vote, the move
-        // can no longer be aborted.
+        // Check that the move is safe only if the voters have not changed yet. Once a new node has
+        // become a voter, the move can no longer be aborted.
         if seen.voters == group.voters {
             assert_eq!(
                 self.assess_move_safety(shard, &seen.voters, &step),

@@ -123,7 +123,8 @@ pub enum ReconcileStep {
         shard: ShardId,
         node: NodeId,
     },
-    /// Split the shard. The new shard `into` takes over the slots from its own first range onward.
+    /// Split `shard` in two. The new shard `into` takes over the upper part of its slots, starting
+    /// at the slot range with the same number as `into`.
     Split {
         shard: ShardId,
         into: ShardId,
@@ -236,8 +237,8 @@ impl<'v> View<'v> {
                     NodeState::Gone
                 }
                 (NodeState::Joining, Reachability::Reachable) => NodeState::Active,
-                // The node was removed as lost but has come back. Drain it, so that it leaves once
-                // other nodes hold its replicas.
+                // The node was declared lost and marked for removal, but it has come back online.
+                // Drain it, so that it leaves once other nodes hold its replicas.
                 (NodeState::Active, _) if self.topology.is_leaving(node.id) => NodeState::Draining,
                 _ => return None,
             };
@@ -245,8 +246,9 @@ impl<'v> View<'v> {
         })
     }
 
-    /// Returns whether this node's absence leaves replicas missing or blocks new ones. A node that
-    /// nothing depends on may stay offline indefinitely.
+    /// Returns whether the cluster needs `node`, meaning that its absence leaves replicas missing
+    /// or prevents new ones from being created. A node that is not needed may stay offline
+    /// indefinitely.
     fn is_missed(&self, node: &Node) -> bool {
         let id = node.id;
         node.state == NodeState::Joining
@@ -310,14 +312,15 @@ impl<'v> View<'v> {
         Some(ReconcileStep::TransferLeader { shard: shards[index], to })
     }
 
-    /// Restricts the leader candidates to those in `zone` and any pinned leader, unless the zone
-    /// has no candidates.
+    /// Removes the leader candidates that are outside `zone`, except for a pinned leader. If no
+    /// candidate is in `zone`, all of them are kept.
     fn prefer(&self, zone: &Zone, shard: ShardId, choice: &mut LeaderCandidates) {
         let is_there =
             |id: &NodeId| self.topology.node(*id).is_some_and(|it| it.is_in_zone(Some(zone)));
         if shard == META_GROUP {
-            // Keep the meta leader in place. The preferred zone comes from that node's own
-            // configuration, so nodes that disagree could otherwise trade leadership forever.
+            // Do not move the meta group's leadership to the preferred zone. That zone is read from
+            // the meta leader's own configuration, so nodes with different settings could pass
+            // leadership back and forth forever.
             choice.pinned = choice.pinned.or(choice.current);
         } else if choice.candidates.iter().any(is_there) {
             choice.candidates.retain(|node| is_there(node) || choice.pinned == Some(*node));

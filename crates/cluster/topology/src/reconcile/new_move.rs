@@ -15,7 +15,8 @@ use crate::reconcile::{ReconcileStep, View};
 use crate::shards::ShardId;
 use crate::topology::{ReplicaMove, Topology, TopologyChange};
 
-/// The data weight of each shard and each node, treating moves in progress as complete.
+/// The relative amount of data in each shard and on each node. Replica moves that are in progress
+/// are counted as complete.
 struct Shares {
     shards: Weights,
     nodes: BTreeMap<NodeId, u64>,
@@ -75,8 +76,8 @@ impl View<'_> {
         Some(ReconcileStep::Log(TopologyChange::BeginMove { shard, step }))
     }
 
-    /// Returns whether nothing is blocked: every group can begin a move, and every active node can
-    /// receive a replica.
+    /// Returns whether replicas can be moved freely, meaning that every group can begin a move and
+    /// every active node can receive a replica.
     fn is_calm(&self) -> bool {
         let idle = self.stable().filter(|(_, group, _)| group.running.is_none());
         let mut active = self.topology.nodes().filter(|node| node.state == NodeState::Active);
@@ -112,8 +113,8 @@ impl View<'_> {
                 continue;
             };
             let observation = self.observed.shards.get(&shard);
-            // Do not count a finished copy that is only waiting for an unreachable voter, because
-            // it could hold up repairs for a long time.
+            // Do not count a move that has finished copying and is only waiting for an unreachable
+            // voter. Counting its nodes as busy could hold up repairs for a long time.
             if observation.is_some_and(|observation| step.add.is_subset(&observation.caught_up))
                 && self.assess_move_safety(shard, &group.voters, step) == MoveSafety::Waits
             {

@@ -44,8 +44,8 @@ impl RunningMove<'_> {
         let before = &self.group.voters;
         let both: NodeSet = before.union(&outcome).copied().collect();
         let is_known = self.observation.voters == *before || self.observation.voters == both;
-        // Check safety only before the voters have changed. Once a new node has a vote, the move
-        // can no longer be aborted.
+        // Check whether the move is safe only while the set of voters is still unchanged. Once a
+        // new node has become a voter, the move can no longer be aborted.
         let safety = match self.observation.voters == *before {
             true => self.view.assess_move_safety(shard, before, self.step),
             false => MoveSafety::Safe,
@@ -76,9 +76,9 @@ impl RunningMove<'_> {
         self.successor(&outcome).map(|to| ReconcileStep::TransferLeader { shard, to })
     }
 
-    /// Returns whether the move should be aborted because a new node is stalled or no longer
-    /// active, or because a majority of the target voters is lost. This applies only while no new
-    /// node has a vote.
+    /// Returns whether the move should be aborted. This is the case if a node being added is
+    /// stalled or no longer active, or if a majority of the target voters is lost. Always returns
+    /// `false` once any added node has become a voter.
     fn cannot_succeed(&self, outcome: &NodeSet) -> bool {
         if !self.step.add.is_disjoint(&self.observation.voters) {
             return false;
@@ -87,7 +87,8 @@ impl RunningMove<'_> {
             self.view.state(*node) == Some(NodeState::Gone)
                 || self.view.observed.reachability(*node) == Reachability::Lost
         };
-        // A lost node may not be marked as gone yet, because another group may still depend on it.
+        // Check for lost nodes in addition to inactive ones. A lost node might not have been marked
+        // as gone yet, because another group may still depend on it.
         let leaves =
             |node: &NodeId| self.view.state(*node) != Some(NodeState::Active) || lost(node);
         let is_stalled =
@@ -97,8 +98,8 @@ impl RunningMove<'_> {
             || alive * 2 <= outcome.len()
     }
 
-    /// Returns whether the target voters include a draining node whose replica is unreachable or
-    /// broken.
+    /// Returns whether `outcome`, the set of voters after the move, includes a node that is being
+    /// drained and whose replica is unreachable or broken.
     fn blocks_drain(&self, outcome: &NodeSet) -> bool {
         let view = self.view;
         let is_missing =
@@ -120,8 +121,8 @@ impl RunningMove<'_> {
     /// Returns whether a majority of `voters` is reachable and caught up, so that they could commit
     /// entries immediately.
     fn can_commit(&self, voters: &NodeSet) -> bool {
-        // Always count the leader as reachable, because it sent this observation. It may be marked
-        // as lost if it was removed and has since returned.
+        // Always count the leader as reachable, because it sent this observation. This matters
+        // because a leader that was removed and has since returned may still be marked as lost.
         let able = |&&node: &&NodeId| {
             node == self.observation.leader || self.reaches(node) && self.is_caught_up(node)
         };

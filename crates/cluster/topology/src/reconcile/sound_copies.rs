@@ -28,8 +28,8 @@ impl View<'_> {
         if !step.remove.is_disjoint(&self.topology.force_draining_nodes()) {
             return MoveSafety::Safe;
         }
-        // Require no more replicas than the group has now, so that a cluster that is too small for
-        // its replication factor can still move them.
+        // Never require more replicas than the group currently has. Otherwise, a cluster that is
+        // too small for its replication factor could not move any replicas.
         let needed = usize::from(self.topology.required_replicas(shard).get()).min(voters.len());
         let outcome = step.resulting_voters(voters);
         let leaves_too_few = |counts: &dyn Fn(NodeId) -> bool| {
@@ -50,8 +50,8 @@ impl View<'_> {
         }
     }
 
-    /// Returns whether a node's replicas can still be relied on: it is not gone, lost or leaving
-    /// because of corruption.
+    /// Returns whether a node's replicas can still be relied on. They cannot if the node is gone,
+    /// is lost, or is leaving the cluster because of corruption.
     fn is_sound(&self, node: NodeId) -> bool {
         self.state(node) != Some(NodeState::Gone)
             && self.observed.reachability(node) != Reachability::Lost

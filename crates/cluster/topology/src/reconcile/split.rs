@@ -14,26 +14,30 @@ use crate::reconcile::{ReconcileStep, ShardObservation, View};
 use crate::shards::ShardId;
 use crate::topology::{Replicas, TopologyChange};
 
-/// No new split starts while this many groups lack a recent report, as groups do while they are
-/// being split.
+/// No new split starts while this many Raft groups have no recent status report. A group has no
+/// recent report while it is being split.
 const MOST_UNREPORTED: usize = 4;
 
 impl View<'_> {
-    /// Returns a step that records in the topology a split that a group has already committed.
+    /// Finds a split that a group has committed but that the topology does not reflect yet, and
+    /// returns the step that records it.
     pub(super) fn committed_split_step(&self) -> Option<ReconcileStep> {
         self.observed_groups().find_map(|(shard, _, observation)| {
             let is_new = |into: &&ShardId| self.topology.replicas(**into).is_none();
-            // Record splits in the order in which they happened. The earliest has the highest
-            // number, because each split gives away the top of the shard's remaining ranges.
+            // Record splits in the order in which they happened. The earliest split created the
+            // shard with the highest number, because each split takes the highest slot ranges that
+            // the parent shard still has.
             let into = *observation.split_off.iter().rfind(is_new)?;
             Some(ReconcileStep::Log(TopologyChange::Split { shard, into }))
         })
     }
 
-    /// Returns a step that splits the widest shard among those that are due.
+    /// Returns a step that splits a shard. Of the shards that are due to be split, it chooses the
+    /// one with the most slot ranges.
     pub(super) fn plan_next_split(&self) -> Option<ReconcileStep> {
-        // Do not count groups with a move in progress. A large cluster runs many moves at once, and
-        // each such group has no report while it executes a step.
+        // When counting the groups that have not reported, ignore those with a move in progress. A
+        // group does not report while it executes a step of a move, and a large cluster runs many
+        // moves at once.
         let idle = self.topology.groups().filter(|(_, group)| group.running.is_none());
         if idle.filter(|(shard, _)| !self.observed.shards.contains_key(shard)).count()
             >= MOST_UNREPORTED
@@ -59,8 +63,8 @@ impl View<'_> {
         let due = self.stable().filter_map(|(shard, group, observation)| {
             let width = map.slot_range_count(shard);
             let is_due = width > wanted || (width > 1 && self.observed.outgrown.contains(&shard));
-            // If more than two shards are needed, make the very first cut at one third instead of
-            // one half.
+            // If more than two shards are needed, split the initial shard at one third of its slots
+            // instead of in the middle.
             let is_third = width == map.max_shards().get() && wanted < width.div_ceil(2);
             let kept = if is_third { (width + 1) / 3 } else { width.div_ceil(2) };
             (is_due && group.voters.len() == copies && self.is_fully_replicated(group, observation))
@@ -126,7 +130,8 @@ mod tests {
         View { topology, observed, limits: ReconcileLimits::default() }.plan_next_split()
     }
 
-    /// Applies all due splits with one node per host, and returns the resulting shard widths.
+    /// Builds a cluster with one node per host and splits its shards until no more splits are due.
+    /// Returns the width of each resulting shard.
     fn grown(nodes: usize, most: u16) -> Vec<usize> {
         grown_on(nodes, nodes, most)
     }
@@ -263,7 +268,7 @@ mod tests {
         assert_eq!(next_step(&topology, &observed, ReconcileLimits::default()), expected);
         topology.apply(&change).unwrap();
         assert_eq!(topology.replicas(ShardId(22)).unwrap().voters, node_set(&[1, 2, 3]));
-        // The new group has not reported yet, so the next split waits.
+        // The new group has not sent a report yet, so the next split is postponed.
         assert_eq!(step(&topology, &observed), None);
     }
 

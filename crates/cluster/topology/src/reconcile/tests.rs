@@ -63,8 +63,8 @@ fn next(
     next_step(topology, &seen(topology, observation, unreachable), ReconcileLimits::default())
 }
 
-/// Returns the reconciler's next step when the meta group has also reported, with node 1 as its
-/// only voter.
+/// Returns the reconciler's next step like `next`, but also supplies an observation of the meta
+/// group, in which node 1 is the only voter.
 fn next_of_all(
     topology: &Topology,
     seen_of_shard: ShardObservation,
@@ -147,8 +147,8 @@ fn a_move_to_a_leaving_node_is_aborted() {
     let abort = Some(ReconcileStep::Log(TopologyChange::AbortMove { shard: SHARD, step }));
     assert_eq!(next(&topology, observation(1, &[1, 2, 3], &[4], &[4]), &[]), forget);
     assert_eq!(next(&topology, observation(1, &[1, 2, 3], &[], &[]), &[]), abort);
-    // If the draining node already has a vote, the move completes, and a separate move removes the
-    // node later.
+    // If the draining node has already become a voter, the move completes, and a separate move
+    // removes the node later.
     let voted = next(&topology, observation(1, &[1, 2, 3, 4], &[], &[]), &[]);
     assert_eq!(voted, voters(&[1, 3, 4]));
 }
@@ -247,8 +247,9 @@ fn a_lost_node_is_gone_only_if_its_groups_keep_a_majority() {
         next_step(topology, &observed, ReconcileLimits::default())
     };
     assert_eq!(after(&topology, &[5], true), gone(5));
-    // The meta group survives losing two of five nodes, but shard 1 does not. Neither node is
-    // marked as gone, because they may return with entries that only they have.
+    // The meta group keeps its quorum after losing two of the five nodes, but shard 1 does not.
+    // Neither lost node is marked as gone, because they may return with entries that no other node
+    // has.
     assert_eq!(after(&topology, &[4, 5], false), None);
     assert_eq!(after(&topology, &[2, 5], true), gone(2), "shard 1 is not on it");
     topology

@@ -48,9 +48,9 @@ pub enum TopologyChange {
         node: NodeId,
         state: NodeState,
     },
-    /// Drains a node even if groups lose replicas as a result. The operator accepts whatever
-    /// replica count the active nodes can provide, so any drains already in progress are forced as
-    /// well.
+    /// Drains a node even if groups lose replicas as a result. By forcing a drain, the operator
+    /// accepts having only as many replicas as the active nodes can hold. Any drains already in
+    /// progress are therefore forced as well.
     ForceDrain {
         node: NodeId,
     },
@@ -237,8 +237,9 @@ impl Topology {
         }
         let mut forced = self.nodes_in_state(to);
         forced.insert(node);
-        // Only draining nodes are listed as forced drains. If the node's state has changed, the
-        // list changes too, so `applied` reflects both changes.
+        // The list of forced drains contains only nodes that are draining. Whenever this call
+        // changes the node's state, it therefore changes the list too, so `applied` accounts for
+        // both changes.
         let applied = self.set_force_draining_nodes(&forced)?;
         self.known(node)?.state = to;
         Ok(applied)
@@ -283,8 +284,9 @@ impl Topology {
                 && (same_peer || before.peer == *peer)
                 && (same_client || same_peer)
         };
-        // If another node is registered at the new address, the two have swapped or the other has
-        // moved. Give it this node's old address.
+        // If another node is registered at the new address, then either the two nodes have swapped
+        // addresses or the other node has moved elsewhere. In both cases, assign this node's old
+        // address to the other node.
         let other = self.nodes().find(is_there).map(|other| other.id);
         if let Some(other) = other {
             let other = self.known(other)?;

@@ -73,8 +73,8 @@ impl Topology {
     /// Returns the replacement state of a corrupt node, or `None` if its store is intact.
     pub fn corruption_state(&self, node: NodeId) -> Option<CorruptionState> {
         let text = self.settings().get(&corruption_setting_name(node))?;
-        // Treat an unrecognized value, written by a newer release, as meaning that the node may
-        // leave.
+        // A newer release may have written a value that this one does not recognize. In that case,
+        // assume that the node is allowed to leave.
         Some(if text == CorruptionState::Waits.text() {
             CorruptionState::Waits
         } else {

@@ -144,7 +144,7 @@ impl ReplicaMove {
 }
 
 impl Replicas {
-    /// Iterates over the nodes that the current move is adding.
+    /// Iterates over the nodes that are being added by the replica move in progress.
     pub fn learners(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.running.iter().flat_map(|running| &running.add).copied()
     }

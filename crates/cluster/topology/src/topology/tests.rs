@@ -103,7 +103,7 @@ fn two_nodes_do_not_share_an_address() {
     set_node_state(&mut topology, 2, NodeState::Gone);
     let heir = NewNode { id: NodeId(3), incarnation: Incarnation(3), ..new_node(2, None) };
     once(&mut topology, TopologyChange::AddNode(heir));
-    // Once its address is reused, the gone node cannot return at that address.
+    // Node 2 cannot return at its old address once another node has reused that address.
     assert!(topology.is_address_reused(NodeId(2)));
     let NewNode { client: address, .. } = new_node(2, None);
     let back = TopologyChange::SetNodeState { node: NodeId(2), state: NodeState::Active };
@@ -225,7 +225,8 @@ fn impossible_moves_are_refused() {
     ] {
         let refusal = topology.apply(&begin(1, &impossible));
         let as_wanted = matches!(refusal, Err(Error::ImpossibleMove { .. }));
-        // A move whose result already holds succeeds without effect.
+        // If the replicas are already where a move would put them, the move succeeds and changes
+        // nothing.
         let is_so = impossible == step(&[3], &[]) || refusal == Ok(ApplyOutcome::Unchanged);
         assert!(as_wanted || is_so, "{impossible:?}: {refusal:?}");
     }

@@ -23,24 +23,24 @@ use crate::shard_map::ShardMap;
 use crate::shards::ShardId;
 use crate::topology::{Topology, TopologyChange};
 
-/// A shard is not split for load while it carries less than `1 / PARTS_OF_A_NODE` of the mean load
-/// per node. Such a shard is small enough to be balanced by moving its leader.
+/// A shard is not split because of its load as long as it carries less than `1 / PARTS_OF_A_NODE`
+/// of the mean load per node. Such a shard is small enough to be balanced by moving its leader.
 const PARTS_OF_A_NODE: u64 = 4;
 
 /// A measurement of a shard, in bytes or in commands per second.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Measurement {
     pub total: u64,
-    /// The portion of the total that falls in the heaviest slot range, which splitting cannot
-    /// reduce.
+    /// The part of `total` that comes from the shard's heaviest slot range. Splitting the shard
+    /// cannot spread this part any further.
     pub peak: u64,
     /// The margin of sampling error in `total`.
     pub error: u64,
 }
 
 impl Measurement {
-    /// Returns whether the measurement exceeds `limit` and is spread out enough for a split to
-    /// help.
+    /// Returns whether the measurement exceeds `limit` and is spread evenly enough across the shard
+    /// that splitting the shard would help.
     fn exceeds(self, limit: u64) -> bool {
         self.total > limit.max(self.error) && self.total.saturating_sub(self.peak) > limit / 4
     }
@@ -73,7 +73,7 @@ pub struct UsageHistory(VecDeque<Usages>);
 
 type Series<T> = [T; UsageHistory::SAMPLES];
 
-/// A measurement and its error, scaled to the units of placement weights.
+/// A measurement and its margin of error, both converted to the scale used for placement weights.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Share {
     weight: u64,
@@ -91,12 +91,12 @@ impl UsageHistory {
         self.0.push_back(sample);
     }
 
-    /// Returns the shards that should be split, because they are too large in `now` or were too
-    /// busy in every recent sample.
+    /// Returns the shards that should be split, because they are too large in `current_usage` or
+    /// were too busy in every recent sample.
     pub fn shards_to_split(
         &self,
         topology: &Topology,
-        now: &Usages,
+        current_usage: &Usages,
         limits: SplitLimits,
     ) -> BTreeSet<ShardId> {
         let map = topology.shards();
@@ -105,7 +105,7 @@ impl UsageHistory {
         let nodes = topology.nodes_in_state(NodeState::Active).len().max(1) as u64;
         let load_limit = limits.load.map(|limit| limit.max(load / nodes / PARTS_OF_A_NODE));
         let is_large = |shard| {
-            let bytes = measure(now, &map, shard, BalanceMetric::Bytes);
+            let bytes = measure(current_usage, &map, shard, BalanceMetric::Bytes);
             bytes.zip(limits.bytes).is_some_and(|(bytes, limit)| bytes.exceeds(limit))
         };
         let is_busy = |shard| {
@@ -115,8 +115,9 @@ impl UsageHistory {
         map.shards().filter(|&shard| is_large(shard) || is_busy(shard)).collect()
     }
 
-    /// Returns a change that updates the placement weights if some shard's samples are all well
-    /// above, or all well below, its recorded weight.
+    /// Returns a topology change that updates the placement weights, if they are outdated. They are
+    /// outdated when the usage samples of some shard are all well above, or all well below, that
+    /// shard's recorded weight.
     pub fn plan_weight_update(
         &self,
         topology: &Topology,
@@ -143,8 +144,9 @@ impl UsageHistory {
         is_outdated.then(|| weights.to_topology_change(map, quantity))
     }
 
-    /// Converts the samples to weights for the shards that appear in every sample. These shards
-    /// divide up the total weight not held by unmeasured shards.
+    /// Converts the usage samples to shard weights. Only shards that appear in every sample count
+    /// as measured. The other shards keep their weights, and the rest of the total weight is
+    /// divided among the measured shards.
     fn shares(
         &self,
         map: &ShardMap,
@@ -199,8 +201,8 @@ fn measure(
     }
 }
 
-/// Returns a baseline amount that is spread evenly over all slots, so that a nearly empty or idle
-/// cluster is balanced by slot count.
+/// Returns a baseline size or load that is assumed to be spread evenly over all slots. In a nearly
+/// empty or idle cluster the baseline dominates, so the cluster is balanced by slot count.
 fn base(quantity: BalanceMetric) -> f64 {
     match quantity {
         BalanceMetric::Bytes => 1e6,

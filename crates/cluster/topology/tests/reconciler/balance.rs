@@ -11,7 +11,7 @@ use crate::world::{ClusterModel, StepDelivery};
 
 const NO_ZONE: u8 = 9;
 
-/// Returns the ratio of the busiest node's data or load to the mean.
+/// Returns the busiest node's data size or load, divided by the mean over all nodes.
 fn imbalance(
     world: &ClusterModel,
     quantity: BalanceMetric,
@@ -157,8 +157,8 @@ fn the_preferred_zone_leads_while_it_can() {
     assert_even(&mut world, &BalanceMetric::ALL);
 }
 
-/// Simulates large shards that are blocked, for example by pending splits. A move that does not
-/// improve the balance on its own could then be undone and redone forever.
+/// Simulates large shards that cannot move, for example because of pending splits. Each move must
+/// then improve the balance on its own, or it could be undone and redone forever.
 #[test]
 fn each_move_improves_the_balance_while_the_larger_shards_cannot_move() {
     for small in [6, 10, 14, 18] {

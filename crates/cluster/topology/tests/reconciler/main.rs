@@ -27,8 +27,8 @@ enum Event {
     Elect(u8, u8),
     Factor(u8),
     Pin(u8, u8),
-    /// Runs one reconciler step per element, which says whether that step is executed, lost or
-    /// repeated.
+    /// Runs one reconciler step for each element of the list. The element specifies whether that
+    /// step is executed, lost or repeated.
     Steps(Vec<StepDelivery>),
     /// Advances time, which lets copies complete and membership changes commit.
     Tick,
@@ -110,8 +110,8 @@ proptest! {
         run_to_convergence(ClusterModel::with_auto_split(most, factor), &events).assert_enough_shards();
     }
 
-    /// A cluster that starts fully replicated, and so has replicas to lose, converges safely after
-    /// any sequence of events.
+    /// The cluster must converge safely after any sequence of events. It starts fully replicated,
+    /// so that there are replicas that it could lose.
     #[test]
     fn any_fully_replicated_cluster_converges(
         nodes in 3..7_u8,
@@ -159,8 +159,8 @@ proptest! {
         // A move needs one membership change, or two if it replaces the only voter.
         let changes = count(|step| matches!(step, ReconcileStep::ChangeVoters { .. }));
         prop_assert!(changes <= 2 * moves, "{changes} changes of voters for {moves} moves");
-        // Leadership is transferred when a leader is moved away, plus up to twice per group for
-        // balancing.
+        // One leadership transfer is expected whenever a leader's replica is moved to another node.
+        // Balancing may add up to two more per group.
         let transfers = count(|step| matches!(step, ReconcileStep::TransferLeader { .. }));
         let bound = moves + 2 * (usize::from(shards) + 1);
         prop_assert!(transfers <= bound, "{transfers} transfers");

@@ -68,14 +68,17 @@ fn new_node(id: u64, zone: Option<Zone>) -> NewNode {
 }
 
 impl ClusterModel {
-    pub fn new(shards: u16, factor: u8) -> ClusterModel {
-        ClusterModel::found(Sharding::Fixed(ShardCount::new(shards).unwrap()), factor)
+    pub fn new(shards: u16, replication_factor: u8) -> ClusterModel {
+        ClusterModel::found(Sharding::Fixed(ShardCount::new(shards).unwrap()), replication_factor)
     }
 
-    /// Creates a cluster that starts with one shard and splits it as nodes join, up to `most`
+    /// Creates a cluster that starts with one shard and splits it as nodes join, up to `max_shards`
     /// shards.
-    pub fn with_auto_split(most: u16, factor: u8) -> ClusterModel {
-        ClusterModel::found(Sharding::Growing(ShardCount::new(most).unwrap()), factor)
+    pub fn with_auto_split(max_shards: u16, replication_factor: u8) -> ClusterModel {
+        ClusterModel::found(
+            Sharding::Growing(ShardCount::new(max_shards).unwrap()),
+            replication_factor,
+        )
     }
 
     fn found(shards: Sharding, factor: u8) -> ClusterModel {
@@ -115,8 +118,8 @@ impl ClusterModel {
     }
 
     fn pick_group(&self, which: u8) -> ShardId {
-        // Choose among the groups in the topology, because a newly split group may not be recorded
-        // there yet.
+        // Pick from the topology instead of `self.groups`, which may contain a newly split group
+        // that the topology does not record yet.
         let groups: Vec<_> = self.topology.groups().map(|(shard, _)| shard).collect();
         groups[usize::from(which) % groups.len()]
     }
@@ -134,8 +137,8 @@ impl ClusterModel {
         self.lives.insert(id, Life::Up);
     }
 
-    pub fn set_node_state(&mut self, which: u8, state: NodeState) {
-        let node = self.pick(which);
+    pub fn set_node_state(&mut self, node_selector: u8, state: NodeState) {
+        let node = self.pick(node_selector);
         let _ = self.topology.apply(&TopologyChange::SetNodeState { node, state }); // refused if it can't be
         self.apply_change(&match state {
             NodeState::Draining => TopologyChange::request_removal(node),
@@ -143,24 +146,24 @@ impl ClusterModel {
         });
     }
 
-    pub fn force_drain(&mut self, which: u8) {
-        let node = self.pick(which);
+    pub fn force_drain(&mut self, node_choice: u8) {
+        let node = self.pick(node_choice);
         // The forced drain is rejected if the node is gone.
         if self.topology.apply(&TopologyChange::ForceDrain { node }).is_ok() {
             self.apply_change(&TopologyChange::request_removal(node));
         }
     }
 
-    pub fn pin_leader(&mut self, group: u8, which: u8) {
-        let shard = self.pick_group(group);
+    pub fn pin_leader(&mut self, group_choice: u8, voter_choice: u8) {
+        let shard = self.pick_group(group_choice);
         let voters = &self.topology.replicas(shard).unwrap().voters;
-        let leader = voters.iter().nth(usize::from(which) % (voters.len() + 1)).copied();
+        let leader = voters.iter().nth(usize::from(voter_choice) % (voters.len() + 1)).copied();
         self.apply_change(&TopologyChange::PinLeader { shard, leader });
     }
 
     /// Kills a node permanently, unless that would cost some group its quorum.
-    pub fn kill_node(&mut self, which: u8) {
-        let node = self.pick(which);
+    pub fn kill_node(&mut self, node_choice: u8) {
+        let node = self.pick(node_choice);
         let before = self.lives.insert(node, Life::Dead);
         if !self.groups.values().all(|group| self.is_alive(group)) {
             self.lives.extend(before.map(|life| (node, life)));
@@ -169,16 +172,16 @@ impl ClusterModel {
         self.elect_all();
     }
 
-    pub fn pause(&mut self, which: u8) {
-        let node = self.pick(which);
+    pub fn pause(&mut self, node_selector: u8) {
+        let node = self.pick(node_selector);
         if self.lives[&node] == Life::Up {
             self.lives.insert(node, Life::Paused);
             self.elect_all();
         }
     }
 
-    pub fn resume(&mut self, which: u8) {
-        let node = self.pick(which);
+    pub fn resume(&mut self, node_selector: u8) {
+        let node = self.pick(node_selector);
         if self.lives[&node] == Life::Paused {
             self.lives.insert(node, Life::Up);
             for group in self.groups.values_mut() {
@@ -196,10 +199,10 @@ impl ClusterModel {
     }
 
     /// Makes a group elect a different leader, as a real group may at any time.
-    pub fn elect_leader(&mut self, group: u8, which: u8) {
+    pub fn elect_leader(&mut self, group: u8, voter_selector: u8) {
         let index = self.pick_group(group);
         let able: Vec<_> = self.groups[&index].voters.iter().copied().collect();
-        let node = able[usize::from(which) % able.len()];
+        let node = able[usize::from(voter_selector) % able.len()];
         if self.is_up(node) && !self.groups[&index].behind.contains_key(&node) {
             self.group(index).leader = Some(node);
         }
@@ -245,12 +248,13 @@ impl ClusterModel {
 
     // --- the reconciler's work ---
 
-    /// Asks the reconciler for one step, executes it according to `fate`, and returns it.
-    pub fn step(&mut self, fate: StepDelivery) -> Option<ReconcileStep> {
+    /// Asks the reconciler for its next step and returns that step. `delivery` determines whether
+    /// and how the step is executed.
+    pub fn step(&mut self, delivery: StepDelivery) -> Option<ReconcileStep> {
         let mut observed = self.observed();
         observed.shards.retain(|shard, _| !self.unreported.contains(shard));
         let step = next_step(&self.topology, &observed, LIMITS)?;
-        match fate {
+        match delivery {
             StepDelivery::Lost => {}
             StepDelivery::Done => self.take(&step, ApplyOutcome::Changed),
             StepDelivery::DoneTwice => {
@@ -439,8 +443,8 @@ impl ClusterModel {
         }
     }
 
-    /// Asserts that a group does not drop a healthy replica if that leaves it under-replicated,
-    /// unless the drain is forced.
+    /// Asserts that a group never becomes under-replicated by dropping a healthy replica, unless
+    /// that replica's node is being drained by force.
     fn check_sound_copies(&self, shard: ShardId, voters: &NodeSet) {
         let dropped = &self.groups[&shard].voters - voters;
         if !dropped.is_disjoint(&self.topology.force_draining_nodes()) {
@@ -468,8 +472,9 @@ impl ClusterModel {
         }
     }
 
-    /// Asserts that there is at least one shard per node, up to the maximum, once there are enough
-    /// nodes for the replication factor. Every node in the model has its own host.
+    /// Asserts that there are at least as many shards as active nodes, unless the maximum shard
+    /// count has been reached. This applies only if there are enough nodes for the replication
+    /// factor. Every node in the model has its own host.
     pub fn assert_enough_shards(&self) {
         let active = self.topology.nodes_in_state(NodeState::Active).len();
         let copies = usize::from(self.topology.replication_factor().get());

@@ -25,11 +25,11 @@ use crate::throttle::Throttle;
 const CAPACITY: u64 = 16 << 20;
 /// All records fetched by one disk request start within a span of this many bytes.
 const SPAN: u64 = 512 << 10;
-/// Number of bytes read speculatively for the last record of a request, whose length is not yet
-/// known.
+/// Number of bytes that a disk request reads for its last record. This is a guess, because the
+/// record's length is not known until it has been read.
 const LAST_RECORD: u64 = 4 << 10;
-/// Two records are fetched with a single read if the gap between them is at most
-/// `1 / PART_OF_REQUEST` of the fixed cost of a disk request, expressed in bytes.
+/// Determines the largest gap between two records that are still fetched with a single read. That
+/// gap is the fixed cost of a disk request, expressed in bytes, divided by this value.
 const PART_OF_REQUEST: u64 = 4;
 
 /// A batch of records in their on-disk encoding, with verified checksums.
@@ -104,8 +104,9 @@ impl MergeBatch {
         let file = source.file();
         let mut read = |start: u64, end: u64| {
             let length = end.min(source.end()).saturating_sub(start);
-            // Charge an uncached read at least the cost of one request, so that the budget also
-            // limits IOPS and leaves most of them to clients.
+            // Charge each uncached read a minimum cost, however short it is. The I/O budget then
+            // also limits the number of disk operations, which leaves most of the disk's IOPS to
+            // clients.
             let is_cold = !file.is_resident(start, length as usize);
             throttle.record_work(if is_cold { length.max(request) } else { length });
             file.read_copy(start, length as usize)
@@ -146,10 +147,10 @@ impl MergeBatch {
         self.length
     }
 
-    /// Returns the record for the requested location at index `number`, or `None` if it was
+    /// Returns the record for the requested location at `index`, or `None` if it was
     /// skipped.
-    pub(super) fn record(&self, number: usize) -> Option<Record<'_>> {
-        let bytes = &self.memory[self.starts[number]? as usize..];
+    pub(super) fn record(&self, index: usize) -> Option<Record<'_>> {
+        let bytes = &self.memory[self.starts[index]? as usize..];
         Some(Header::decode(bytes).expect("it was checked").view(bytes).into_raw_record())
     }
 }

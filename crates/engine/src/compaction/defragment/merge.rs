@@ -34,10 +34,10 @@ const MAX_ENTRIES: u64 = 1 << 26;
 /// A merge in progress.
 pub(super) struct MergeJob {
     sources: Vec<SegmentId>,
-    /// A lower bound on the number of the keyspace being merged. The type is wider than a keyspace
-    /// number so that it can advance past the last one.
+    /// The keyspace being merged is the first one whose number is at least this value. The type is
+    /// wider than a keyspace number, so that the value can advance past the last keyspace.
     keyspace: u32,
-    /// The position in key order at which the next step begins.
+    /// The rank of the key at which the next merge step begins.
     rank: u64,
     /// The key that precedes `rank`, if known. Unlike the rank, it is not shifted by concurrent
     /// writes.
@@ -110,9 +110,9 @@ impl MergeJob {
         (self.keyspace, self.rank, self.last_key) = (keyspace, 0, None);
     }
 
-    /// Returns the next record locations in `sources`, and the rank at which to resume unless the
-    /// tree is exhausted. Concurrent writes can shift ranks, so a few records may be skipped or
-    /// repeated.
+    /// Returns the locations of the next records that are stored in the `sources` segments. Also
+    /// returns the rank at which to resume, or `None` at the end of the tree. Concurrent writes can
+    /// shift ranks, so a few records may be skipped or repeated.
     fn next_locations(
         &self,
         compactor: &Compactor,

@@ -9,34 +9,35 @@
 //!                                                  the four single records are gathered
 //! ```
 //!
-//! As a result, runs are merged with runs of similar length. The cost of a record is at most one
-//! request and at least its own length, so it can only be halved a few times, which bounds write
-//! amplification.
+//! As a result, a run of adjacent records is merged with other runs of similar length. Reading a
+//! record costs at most one disk request and at least the record's own length, so this cost can be
+//! halved only a few times. That bounds write amplification.
 
 use super::sample::ScanCostSample;
 
-/// Number of seed segments to try building a job around, when there are too many candidates for a
-/// single job.
+/// If there are too many candidate segments for a single job, the planner tries this many of them
+/// as the starting point for a job.
 const SEEDS: usize = 8;
 
 /// The estimated cost of reading one segment's records, before and after defragmentation.
 #[derive(Clone, Copy, Default)]
 struct Costs {
     now: f64,
-    /// The segment's share of the disk requests that remain after defragmentation.
+    /// The estimated number of disk requests attributable to this segment after defragmentation.
     requests: f64,
     visits: u32,
 }
 
-/// Returns the largest subset of `segments` in which every segment's read cost improves by the
-/// factor `gain` when they are merged. The order is preserved.
+/// Returns the largest subset of `segments` that is worth merging, in the original order. A subset
+/// is worth merging if doing so reduces the read cost of each of its segments by a factor of
+/// `gain`.
 pub(super) fn segments_worth_merging(
     sample: &ScanCostSample,
     mut segments: Vec<usize>,
     gain: f64,
 ) -> Vec<usize> {
-    // Removing a segment only lowers the gain of the others, so a removed segment never has to be
-    // reconsidered.
+    // Dropping a segment from the candidates can only reduce the benefit of merging the others, so
+    // a dropped segment never has to be reconsidered.
     loop {
         let costs = costs(sample, &segments);
         let before = segments.len();
@@ -51,8 +52,8 @@ pub(super) fn segments_worth_merging(
     }
 }
 
-/// Selects segments like [`segments_worth_merging`], but no more than `most`. It prefers those with
-/// the shortest runs in the same key range.
+/// Selects segments like [`segments_worth_merging`], but returns at most `most` of them. It prefers
+/// segments that cover the same key range and have the shortest runs of consecutive keys.
 pub(super) fn choose_segments(
     sample: &ScanCostSample,
     segments: Vec<usize>,
@@ -74,8 +75,8 @@ pub(super) fn choose_segments(
     seeds.map(around).find(|chosen| !chosen.is_empty()).unwrap_or_default()
 }
 
-/// Sorts segments by read cost per byte, highest first. If `seed` is given, only windows with
-/// records in that segment count.
+/// Sorts segments by read cost per byte, highest first. If `seed` is given, the cost is computed
+/// only from the sampled key ranges that have records in the `seed` segment.
 fn sort_by_cost(sample: &ScanCostSample, segments: &mut [usize], seed: Option<usize>) {
     let mut costs = vec![0.0; sample.live.len()];
     for window in &sample.windows {
@@ -138,7 +139,7 @@ mod tests {
 
     #[test]
     fn a_size_limited_job_picks_segments_from_the_same_key_range() {
-        // Eight runs of ten segments each.
+        // Model eight sorted runs, each of which consists of ten segments.
         let window = |part: u32| (0..8_u32).map(|run| (run * 10 + part, 32)).collect();
         let sample = sample(&(0..10).map(window).collect::<Vec<_>>());
         let chosen = choose_segments(&sample, (0..80).collect(), 2.0, 8);

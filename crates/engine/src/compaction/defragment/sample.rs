@@ -20,18 +20,20 @@ use crate::keyspaces::key_index::KeyIndex;
 use crate::log::Segment;
 use crate::reclaim::pin;
 
-/// Number of consecutive keys in a sample window. A range of this length should ideally need a
-/// single disk request.
+/// Number of consecutive keys in a sample window. Ideally, this many consecutive keys can be read
+/// with a single disk request.
 const WINDOW: u64 = 256;
-/// Shortens the sample window for small segments, to one key per this many bytes of segment size.
+/// A sample window contains at most `segment size / SEGMENT_BYTES_PER_KEY` keys, so windows are
+/// shorter if segments are small.
 const SEGMENT_BYTES_PER_KEY: u64 = 256;
 /// Approximate maximum number of sample windows, regardless of the size of the indexes.
 const WINDOWS: u64 = 1024;
-/// Minimum number of windows that must touch a segment for its estimate to be used, if the sample
-/// does not cover all keys.
+/// Minimum number of sample windows that must include records of a segment before the estimate for
+/// that segment is trusted. It does not apply if the sample covers all keys.
 const MIN_VISITS: u32 = 8;
 
-/// The number and read cost of the records that one sample window has in one segment.
+/// For one sampled key range and one segment, the number of records that belong to both and the
+/// cost of reading them.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SegmentReadCost {
     /// The index of the segment in the candidate list.
@@ -42,11 +44,13 @@ pub(super) struct SegmentReadCost {
 
 pub(super) struct ScanCostSample {
     pub(super) windows: Vec<Vec<SegmentReadCost>>,
-    /// The live bytes of each segment, scaled down to the sample size. Records of hashed keyspaces
-    /// are included, because they must also be copied when the segment is removed.
+    /// The live bytes of each segment, scaled down in proportion to the size of the sample. Records
+    /// of hashed keyspaces are included, because they must also be copied when the segment is
+    /// removed.
     pub(super) live: Vec<f64>,
     pub(super) request: f64,
-    /// Minimum number of windows that must touch a segment for its estimate to be used.
+    /// Minimum number of sampled key ranges that must have records in a segment before the estimate
+    /// for that segment is used.
     pub(super) least_visits: u32,
 }
 

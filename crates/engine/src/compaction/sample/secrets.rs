@@ -8,14 +8,15 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::record::u64_at;
 
-/// Length in bytes of the sliding window in which text is compared.
+/// Length in bytes of the sequences that are compared to find the content that several values have
+/// in common.
 const WINDOW: usize = 8;
 /// A byte sequence is considered common if at least this many values contain it.
 const MIN_SHARING_VALUES: usize = 4;
 
-/// Concatenates the values, and replaces each byte that is not part of a common sequence with a
-/// pseudorandom pick from those bytes. This preserves the lengths and byte frequencies that
-/// training needs.
+/// Concatenates the values and scrambles all bytes that are not part of a common sequence. Each
+/// such byte is replaced by another one of them, chosen pseudorandomly. This preserves the lengths
+/// and byte frequencies that dictionary training needs.
 pub(super) fn scramble_rare_sequences(values: &[&[u8]]) -> Vec<u8> {
     let mut text = values.concat();
     let mut windows = Vec::with_capacity(text.len());

@@ -255,8 +255,8 @@ fn originals_do_not_return_when_their_copies_are_removed_or_expire() {
     }
     bench.disk.advance_clocks(Duration::from_secs(2));
     bench.store.sweep_expired().unwrap();
-    // Compaction rewrites the copies and the tombstones here, but not the source segments of the
-    // merge.
+    // This compaction rewrites the segments that hold the copied records and the tombstones, but
+    // not the segments that hold the original records.
     while bench.store.core().compactor.run_background(CompactionGoal::Full).unwrap().segments > 0 {
         bench.check();
     }

@@ -90,7 +90,8 @@ impl Slot {
     fn set(&self, start: usize, end: usize, protection: Protection) {
         let version = self.version.load(Ordering::Relaxed);
         self.version.store(version.wrapping_add(1), Ordering::Relaxed);
-        // A thread that sees one of the stores below also sees the odd version.
+        // This fence ensures that a thread that sees any of the stores below also sees the odd
+        // version number, which marks the slot as being modified.
         fence(Ordering::Release);
         self.start.store(start, Ordering::Relaxed);
         self.end.store(end, Ordering::Relaxed);
@@ -188,7 +189,8 @@ fn install() -> io::Result<()> {
         return Ok(());
     }
     PAGE_SIZE.store(page_size()?, Ordering::Relaxed);
-    // The previous action must be known before our handler can be called.
+    // Save the previous signal action before installing our handler, because the handler may need
+    // it as soon as it is installed.
     let previous = current_action()?;
     let _ = PREVIOUS.set(previous);
     let handler: extern "C" fn(c_int, *mut libc::siginfo_t, *mut c_void) = on_bus_error;
@@ -248,8 +250,8 @@ extern "C" fn on_bus_error(signal: c_int, info: *mut libc::siginfo_t, context: *
 
 /// Returns whether the signal was caused by a memory access on the current thread.
 fn is_fault(code: c_int) -> bool {
-    // Linux can also report a hardware memory error before the page is accessed. The handler's
-    // safety argument only holds for an actual access.
+    // Linux can also report a hardware memory error before the page is accessed. Exclude such
+    // reports, because handling a fault is only safe if an actual access caused it.
     #[cfg(target_os = "linux")]
     if code == libc::BUS_MCEERR_AO {
         return false;
@@ -285,7 +287,8 @@ fn forward_signal(signal: c_int, info: *mut libc::siginfo_t, context: *mut c_voi
     let previous = PREVIOUS.get().copied().unwrap_or_else(default_action);
     match previous.sa_sigaction {
         libc::SIG_IGN if code <= 0 => {}
-        // A fault cannot be ignored, because it would repeat forever.
+        // Terminate even if the signal was set to be ignored, because an ignored memory fault would
+        // repeat forever.
         libc::SIG_DFL | libc::SIG_IGN => die(code),
         handler if previous.sa_flags & libc::SA_SIGINFO != 0 => {
             // SAFETY: the system accepted this address as a handler with three arguments.
@@ -298,7 +301,8 @@ fn forward_signal(signal: c_int, info: *mut libc::siginfo_t, context: *mut c_voi
             handler(signal, info, context);
         }
         handler => {
-            // SAFETY: the system accepted this address as a handler with one argument.
+            // SAFETY: this address was registered with the operating system as a signal handler
+            // that takes one argument.
             let handler =
                 unsafe { mem::transmute::<libc::sighandler_t, extern "C" fn(c_int)>(handler) };
             handler(signal);

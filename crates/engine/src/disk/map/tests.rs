@@ -1,5 +1,5 @@
-//! Tests `Mapping` in isolation. Faults are also tested with files in `os` and with child processes
-//! in `fault`.
+//! Tests `Mapping` in isolation. The `os` module has further fault tests that use files, and the
+//! `fault` module has some that use child processes.
 
 use std::io::Write;
 use std::sync::atomic::AtomicU64;

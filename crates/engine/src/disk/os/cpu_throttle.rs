@@ -11,10 +11,11 @@
 
 use std::time::{Duration, Instant};
 
-/// The pause as a multiple of the work time, if the thread never waited for a CPU.
+/// The length of a pause, as a multiple of the time spent working, if the thread never had to wait
+/// for a CPU.
 const MIN_PAUSE_FACTOR: f64 = 1.0;
-/// The pause as a multiple of the work time, if the thread spent all of that time waiting for a
-/// CPU. It also applies when scheduler statistics are unavailable.
+/// The highest ratio of pause time to work time. It applies if the thread spent its whole work time
+/// waiting for a CPU, or if scheduler statistics are unavailable.
 const MAX_PAUSE_FACTOR: f64 = 16.0;
 /// Upper limit on a single pause, because a client may be waiting for the task to finish.
 const MAX_PAUSE: Duration = Duration::from_millis(500);

@@ -30,9 +30,10 @@ static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 /// each page of a mapping causes a page fault, and several faults cost more than one call.
 const SYSCALL_WRITE_THRESHOLD: usize = 4 << 10;
 
-/// Number of writes after each sync that bypass the memory mapping. A sync write-protects the pages
-/// that it flushed, so the next mapped write would cause a page fault and interrupt other threads
-/// that use the mapping. A workload that syncs after every write never pays that cost.
+/// After each sync, this many writes use system calls instead of the memory mapping. A sync
+/// write-protects the pages that it flushed, so the next mapped write would cause a page fault and
+/// interrupt other threads that use the mapping. Bypassing the mapping means that a workload that
+/// syncs after every write never pays that cost.
 const CALLS_AFTER_SYNC: u32 = 8;
 
 /// Number of bytes to zero-fill ahead of the data when syncs are frequent. Otherwise, the first
@@ -81,11 +82,11 @@ enum Handle {
 /// affects when zeros are written next.
 #[derive(Debug, Default)]
 struct ZeroFill {
-    /// The offset up to which it has already been decided whether to zero-fill.
+    /// The end offset of the range that the last zero-fill decision covered.
     end: AtomicU64,
     /// Number of syncs since the last zero-fill decision.
     syncs: AtomicU64,
-    /// The end offset of the data at the last zero-fill decision.
+    /// The offset at which the file's data ended when it was last decided whether to zero-fill.
     from: AtomicU64,
 }
 
@@ -123,7 +124,7 @@ impl Identity {
 }
 
 impl OsFile {
-    pub(super) fn open(path: &Path, access: Access, via: IoMethod) -> io::Result<OsFile> {
+    pub(super) fn open(path: &Path, access: Access, io_method: IoMethod) -> io::Result<OsFile> {
         let mut options = store_file_options();
         match access {
             Access::ReadOnly => {}
@@ -132,11 +133,11 @@ impl OsFile {
         }
         let file = options.read(true).open(path).map_err(explain_symlink_error)?;
         match access {
-            Access::ReadOnly => OsFile::read_only(path, &file, via),
-            Access::ReadWrite { capacity } => OsFile::writable(path, file, capacity, via),
+            Access::ReadOnly => OsFile::read_only(path, &file, io_method),
+            Access::ReadWrite { capacity } => OsFile::writable(path, file, capacity, io_method),
             Access::CreateNew { capacity } => {
                 give_to_owner(path);
-                OsFile::writable(path, file, capacity, via)
+                OsFile::writable(path, file, capacity, io_method)
             }
         }
     }
@@ -266,8 +267,8 @@ impl DiskFile for OsFile {
         if !is_soon && bytes.len() < SYSCALL_WRITE_THRESHOLD {
             return mapping.write(start, bytes);
         }
-        // If another program has truncated the file, a system call would extend it again and hide
-        // the loss.
+        // Write through the mapping if another program has truncated the file. A write system call
+        // would extend the file again, which would hide the data loss.
         if mapping.has_faulted() || is_shorter(file, offset + bytes.len() as u64)? {
             return mapping.write(start, bytes);
         }
@@ -300,8 +301,9 @@ impl DiskFile for OsFile {
             return Ok(());
         }
         if let Err(error) = extend(file, current, length) {
-            // Some of the space may have been allocated. If it cannot be freed, zeros remain after
-            // the recorded length, which is harmless.
+            // The failed call may have allocated part of the space, so try to free it. If that
+            // fails too, the file merely keeps some zeros beyond its recorded length, which is
+            // harmless.
             let _ = file.set_len(current);
             return Err(error);
         }
@@ -384,7 +386,8 @@ fn map(
     }
 }
 
-/// Extends `file` with zeros that have allocated disk space.
+/// Extends `file` to `length` bytes. The new range is filled with zeros, and disk space is
+/// allocated for it.
 fn extend(file: &File, current: u64, length: u64) -> io::Result<()> {
     loop {
         match rustix::fs::fallocate(file, FallocateFlags::empty(), current, length - current) {

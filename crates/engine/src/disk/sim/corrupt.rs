@@ -100,8 +100,9 @@ impl SimDisk {
         machine.state.set_directory_entry(&normalize(path), None);
     }
 
-    /// Makes `length` bytes at `offset` unreadable. In a mapping they read as zeros and mark the
-    /// file as faulted. Other reads and writes of them return a device error.
+    /// Makes `length` bytes at `offset` unreadable. Reading these bytes through a memory mapping
+    /// returns zeros and marks the file as faulted. Any other attempt to read or write them returns
+    /// a device error.
     pub fn make_unreadable(&self, path: &Path, offset: u64, length: u64) {
         let mut machine = self.lock_machine();
         let file = machine.file(path);

@@ -9,11 +9,11 @@ use super::state::{DiskChange, DiskState, FileId, UnsyncedChange};
 const SECTOR: u64 = 512;
 /// Up to this number of unsynced changes, every combination is tried.
 const EXHAUSTIVE: usize = 6;
-/// Maximum number of unsynced changes for which every prefix and every single loss is tried. Beyond
-/// that, an evenly spaced sample is used.
+/// With at most this many unsynced changes, the crash plans try keeping each prefix of the changes
+/// and losing each individual change. With more changes, an evenly spaced sample is used.
 const SPREAD: usize = 64;
-/// A final write of up to this many bytes is torn at every byte. A longer one is torn at every
-/// eighth byte.
+/// If the last write before a crash has at most this many bytes, a torn write is simulated at every
+/// byte offset. For a longer write, only every eighth offset is tried.
 const TORN_EACH_BYTE: usize = 256;
 /// Number of seeds tried for each kind of randomized crash plan.
 const SEEDS: u64 = 8;
@@ -27,18 +27,20 @@ pub enum CrashPlan {
     KillProcess,
     /// A power failure that loses all unsynced changes.
     LoseUnsynced,
-    /// A power failure that all unsynced changes survive.
+    /// A power failure that keeps all unsynced changes.
     KeepAll,
-    /// A power failure that only the given number of earliest changes survive.
+    /// A power failure that keeps the first `n` unsynced changes, where `n` is the given number,
+    /// and loses the rest.
     KeepPrefix(usize),
     /// A power failure that loses only the change with the given index.
     LoseOne(usize),
-    /// A power failure that only the change with the given index survives.
+    /// A power failure that keeps only the change with the given index.
     KeepOne(usize),
     /// A power failure in which each of the first 64 changes survives if its bit is set in the
     /// mask.
     KeepMask(u64),
-    /// A power failure that a random subset of the changes survives, chosen with the given seed.
+    /// A power failure that keeps a random subset of the changes. The subset is chosen with the
+    /// given seed.
     KeepSubset(u64),
     /// A power failure that keeps changes to directory entries but loses changes to file contents.
     LoseBytes,

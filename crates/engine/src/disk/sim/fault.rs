@@ -121,12 +121,12 @@ impl FaultInjector {
         self.is_crashed
     }
 
-    pub(super) fn crash_at(&mut self, call: u64, torn: usize) {
-        self.crash = Some((call, torn));
+    pub(super) fn crash_at(&mut self, call_number: u64, torn_write_bytes: usize) {
+        self.crash = Some((call_number, torn_write_bytes));
     }
 
-    pub(super) fn fail_at(&mut self, call: u64, fault: Fault) {
-        self.by_number.insert(call, fault);
+    pub(super) fn fail_at(&mut self, call_number: u64, fault: Fault) {
+        self.by_number.insert(call_number, fault);
     }
 
     pub(super) fn fail_next(&mut self, kind: CallKind, fault: Fault) {

@@ -116,8 +116,8 @@ impl SimFile {
         }
     }
 
-    /// Simulates a faulting read through a mapping: unreadable and truncated parts read as zeros,
-    /// and the handle is flagged as faulted.
+    /// Simulates a memory-mapped read that faults. Unreadable and truncated parts of the file are
+    /// returned as zeros, and the file handle is marked as faulted.
     fn mapped(&self, contents: &FileContents, offset: u64, length: usize) -> Vec<u8> {
         let mut bytes = vec![0; length];
         let start = (offset as usize).min(contents.live.len());

@@ -36,9 +36,9 @@
 //! Calls that reach the device are numbered from 1, and [`SimDisk::trace`] lists them. At any given
 //! call, the machine can crash ([`SimDisk::crash_at`]) or the call can fail ([`SimDisk::fail_at`]).
 //!
-//! A failed sync makes nothing durable. With [`SyncFailureMode::Dropped`], it also marks the changes as
-//! clean, as Linux does. A later successful sync then does not persist them, although they may
-//! still survive a crash before that sync.
+//! A failed sync makes nothing durable. With [`SyncFailureMode::Dropped`], it also marks the
+//! changes as clean, as Linux does. A later successful sync then does not persist them, although
+//! they may still survive a crash before that sync.
 //!
 //! Disk space can be limited ([`SimDisk::set_capacity`]), and parts of a file can be made
 //! unreadable ([`SimDisk::make_unreadable`]) or silently corrupted ([`SimDisk::flip_bit`] and
@@ -87,8 +87,8 @@ const PROCESS: u32 = 1;
 /// Whether simulated reads return borrowed or copied bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reads {
-    /// Reads borrow from files that were opened read-only and have not changed since, and copy
-    /// otherwise.
+    /// Reads return borrowed bytes if the file was opened read-only and has not changed since.
+    /// Otherwise they return a copy.
     #[default]
     Borrowed,
     /// Reads always copy, as on a file system that does not support memory mapping.
@@ -145,15 +145,16 @@ impl SimDisk {
         self.lock_machine().calls.trace().to_vec()
     }
 
-    /// Schedules a crash at call number `call`. That call and all later ones fail without effect.
-    pub fn crash_at(&self, call: u64) {
-        self.crash_during_write(call, 0);
+    /// Schedules a crash at call number `call_number`. That call and all later ones fail without
+    /// effect.
+    pub fn crash_at(&self, call_number: u64) {
+        self.crash_during_write(call_number, 0);
     }
 
-    /// Schedules a crash at call number `call`. If that call is a write, its first `bytes` bytes
-    /// are written but not synced.
-    pub fn crash_during_write(&self, call: u64, bytes: usize) {
-        self.lock_machine().calls.crash_at(call, bytes);
+    /// Schedules a crash at call number `call_number`. If that call is a write, its first `bytes`
+    /// bytes are written but not synced.
+    pub fn crash_during_write(&self, call_number: u64, bytes: usize) {
+        self.lock_machine().calls.crash_at(call_number, bytes);
     }
 
     /// Returns whether the simulated machine has crashed.
@@ -161,10 +162,10 @@ impl SimDisk {
         self.lock_machine().calls.is_crashed()
     }
 
-    /// Makes call number `call` fail with `fault`. If the fault does not apply to that kind of
-    /// call, the call returns an ordinary error.
-    pub fn fail_at(&self, call: u64, fault: Fault) {
-        self.lock_machine().calls.fail_at(call, fault);
+    /// Makes call number `call_number` fail with `fault`. If the fault does not apply to that kind
+    /// of call, the call returns an ordinary error.
+    pub fn fail_at(&self, call_number: u64, fault: Fault) {
+        self.lock_machine().calls.fail_at(call_number, fault);
     }
 
     /// Makes the next call of this kind fail.

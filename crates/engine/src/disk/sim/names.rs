@@ -51,8 +51,9 @@ impl DiskState {
         Ok(())
     }
 
-    /// Atomically renames a directory and everything below it. A crash that undoes the rename
-    /// leaves empty directories behind, so those are ignored when checking that `to` is empty.
+    /// Atomically renames a directory and everything below it. `to` must not contain any files. It
+    /// may contain empty directories, because a crash that undoes an earlier rename leaves those
+    /// behind.
     fn rename_directory(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         self.check_parent(to)?;
         if to.starts_with(from) {

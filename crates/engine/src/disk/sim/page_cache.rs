@@ -23,9 +23,13 @@ pub(super) struct PageCache {
 
 impl PageCache {
     /// Returns the number of reads that missed the cache on threads whose names start with
-    /// `thread`.
-    pub(super) fn cache_miss_count(&self, thread: &str) -> u64 {
-        self.cold_reads.iter().filter(|(name, _)| name.starts_with(thread)).map(|(_, it)| it).sum()
+    /// `thread_name_prefix`.
+    pub(super) fn cache_miss_count(&self, thread_name_prefix: &str) -> u64 {
+        self.cold_reads
+            .iter()
+            .filter(|(name, _)| name.starts_with(thread_name_prefix))
+            .map(|(_, it)| it)
+            .sum()
     }
 
     /// Evicts all pages of a file that is `length` bytes long.

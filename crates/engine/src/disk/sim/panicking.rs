@@ -17,8 +17,8 @@ pub struct PanickingDisk {
     threads: Threads,
 }
 
-/// Selects the threads that panic, by their name without a numeric suffix, and the calls that
-/// trigger the panic.
+/// Specifies which threads panic, and on which disk calls. Threads are matched by name, ignoring
+/// any numeric suffix.
 #[derive(Clone, Debug, Default)]
 struct Threads(Arc<Mutex<Option<(String, Calls)>>>);
 

@@ -45,8 +45,8 @@ pub(super) enum LockHolders {
 /// The content of a file.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FileContents {
-    /// The contents that reads currently see. They are shared with borrowing readers and copied on
-    /// write.
+    /// The contents that reads currently see. Readers that borrow bytes share this buffer, so it is
+    /// copy-on-write.
     pub(super) live: Arc<Vec<u8>>,
     pub(super) durable: Arc<Vec<u8>>,
     /// Ranges that the device cannot read.
@@ -55,8 +55,8 @@ pub(super) struct FileContents {
     pub(super) handles: usize,
 }
 
-/// The durable state of a directory entry: its file, or `None` if it was removed, and the number of
-/// the change that last set it.
+/// The durable state of a directory entry. `file` is `None` if the entry was removed, and `order`
+/// is the sequence number of the last change to the entry.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DurableDirEntry {
     pub(super) file: Option<FileId>,

@@ -6,7 +6,7 @@ use std::thread;
 use super::*;
 
 const READERS: usize = 16;
-/// Number of keys that always exist, and whose locations are the only thing that changes.
+/// Number of permanent keys, which are never removed. Only their locations change.
 const LASTING: u64 = 100;
 /// Total number of keys. Most are repeatedly inserted and removed, so that the tables grow and
 /// shrink.
@@ -40,8 +40,8 @@ impl Drop for SetOnDrop<'_> {
 
 struct Shared {
     index: Index,
-    /// The latest completely written version of each key, which is a lower bound for reads that
-    /// start later.
+    /// The latest version of each key whose write has completed. A read that starts afterwards must
+    /// return this version or a newer one.
     done: Vec<AtomicU64>,
     over: AtomicBool,
 }

@@ -17,8 +17,8 @@ enum Step {
     Reopen,
 }
 
-/// Whether test keys collide on a few tags or mostly have distinct tags. In both cases they map to
-/// two tables.
+/// How the hashes of the test keys are distributed: they either share a few tags or have mostly
+/// distinct tags. In both cases, the keys fall into just two hash tables.
 #[derive(Clone, Copy, Debug)]
 enum Spread {
     FewTags,

@@ -50,8 +50,8 @@ pub(crate) fn store_with_cold_key(key: &str) -> (SimDisk, KvStore) {
     (disk, store)
 }
 
-/// Creates a store in which setting the key `writer` to "new" has displaced the entry of the key
-/// `owner`.
+/// Creates a store that contains the key `owner`, and then sets the key `writer` to "new". That
+/// write displaces the index entry of `owner`.
 fn with_displaced(owner: &str, writer: &str) -> (SimDisk, KvStore) {
     let (disk, store) = store_with_cold_key(owner);
     let before = disk.cold_reads();
@@ -247,8 +247,9 @@ impl RecordMeter for NoSums {
     fn reset(&self) {}
 }
 
-/// Each condition that forbids displacement is tested twice: arising before a write's lookup, and
-/// between its lookup and its apply step.
+/// Each condition that forbids a write from displacing an index entry is tested twice. In one case,
+/// the condition arises before the write looks up its key. In the other, it arises after the lookup
+/// but before the write is applied.
 #[test]
 fn nothing_is_displaced_while_others_need_all_entries() {
     let [a, b, _] = colliding_keys();

@@ -60,8 +60,8 @@ pub(super) fn write(segments: &Segments, segment: &Segment, runs: &mut [Run]) ->
     file.write_at(0, &bytes)
 }
 
-/// Reads the runs from all blocks that may contain `wanted` sections. Returns `None` if the file is
-/// missing or corrupt.
+/// Reads the runs of records listed in the segment's section index file, loading only the blocks
+/// that may contain the `wanted` sections. Returns `None` if the file is missing or corrupt.
 pub(super) fn read(
     segments: &Segments,
     segment: &Segment,

@@ -26,7 +26,7 @@ pub const PAGE: u64 = 4 << 10;
 const RESIDENCY_CHECK_BYTES: u64 = 16 * PAGE;
 /// Minimum size of a direct read in bytes.
 const SHORTEST_READ: u64 = 512;
-/// The estimated record length decays by 1/64 with each shorter record.
+/// Each record that is shorter than the estimated record length lowers the estimate by 1/64.
 const DECAY: u64 = 64;
 
 /// A record from the record cache, whose checksum was verified when it was loaded.
@@ -41,7 +41,7 @@ pub enum CacheAdmission {
     Cached,
     /// The read did not cover the whole record, whose full length is given.
     NeedsBytes(usize),
-    /// The record is too long or corrupt, or there is no cache.
+    /// The record was not cached, because it is too long or corrupt, or because there is no cache.
     Rejected,
 }
 
@@ -92,8 +92,8 @@ impl Segment {
         let file = self.open_file(guard);
         let readable = self.end().saturating_sub(offset);
         let first = readable.min(record::HEADER_LENGTH as u64) as usize;
-        // Treat a faulted file as resident, because fetching would not help. The read itself will
-        // report any error.
+        // If an access to the file's mapping has failed, report the record as resident, because
+        // fetching it would not help. The read itself will report any error.
         if first == 0 || file.has_faulted() {
             return true;
         }
@@ -108,15 +108,16 @@ impl Segment {
     }
 
     /// Returns whether two records start within one page of each other in the same segment.
-    pub fn are_adjacent(one: &Location, next: &Location) -> bool {
-        one.slot() == next.slot() && next.offset().abs_diff(one.offset()) <= PAGE
+    pub fn are_adjacent(first: &Location, second: &Location) -> bool {
+        first.slot() == second.slot() && second.offset().abs_diff(first.offset()) <= PAGE
     }
 
-    /// Returns whether all records in `run` are in the page cache, and otherwise records a miss for
-    /// each of them. They must be [adjacent](Segment::are_adjacent) and in ascending order.
-    pub fn check_records_resident(&self, guard: &Guard, run: &[Location]) -> bool {
-        debug_assert!(run.is_sorted());
-        let (Some(first), Some(last)) = (run.first(), run.last()) else { return true };
+    /// Returns whether all records in `locations` are in the page cache, and otherwise records a
+    /// miss for each of them. They must be [adjacent](Segment::are_adjacent) and in ascending
+    /// order.
+    pub fn check_records_resident(&self, guard: &Guard, locations: &[Location]) -> bool {
+        debug_assert!(locations.is_sorted());
+        let (Some(first), Some(last)) = (locations.first(), locations.last()) else { return true };
         let file = self.open_file(guard);
         let end = last.offset();
         let has_part = |start: u64| {
@@ -126,7 +127,7 @@ impl Segment {
         let mut starts = (first.offset()..end).step_by((RESIDENCY_CHECK_BYTES - PAGE) as usize);
         let is_resident = starts.all(has_part) && self.is_in_page_cache(guard, end);
         if !is_resident {
-            run.iter().for_each(|place| {
+            locations.iter().for_each(|place| {
                 CacheMisses::record_miss(self, place.offset(), FetchScope::Range)
             });
         }
@@ -136,8 +137,8 @@ impl Segment {
     /// Brings a record into the page cache.
     pub fn page_in(&self, guard: &Guard, offset: u64) {
         if !self.is_sealed() {
-            // Request just this page, because a page fault in an open segment would also read about
-            // a hundred surrounding pages.
+            // Prefetch just this page. Otherwise the read would cause a page fault, which in an
+            // open segment would also read about a hundred surrounding pages.
             self.open_file(guard).will_need(offset, PAGE as usize);
         }
         let _ = self.read_record_uncached(guard, offset, |_, _| ());
@@ -197,8 +198,10 @@ impl Segment {
         }
     }
 
-    /// Transfers a cache entry from a record in `original` to its copy at offset `to` in this
-    /// segment, so that compaction does not empty the cache. `written` must start with the copy.
+    /// Updates the record cache after compaction has copied a record from offset `from` in
+    /// `original` to offset `to` in this segment. If the old record was cached, the copy takes its
+    /// place, so that compaction does not empty the cache. `written` must start with the bytes of
+    /// the copy.
     pub fn inherit_cache_entry(&self, original: &Segment, (from, to): (u64, u64), written: &[u8]) {
         if let Some(cache) = self.memory.cache()
             && cache.remove(original.cache_key(from))

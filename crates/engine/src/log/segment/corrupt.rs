@@ -1,8 +1,8 @@
 //! Tracks the corrupt records that reads have found in a segment, and any keys recovered for them.
 //!
-//! Indexes store no keys, so they can neither replace a record whose key is unreadable nor order
-//! another key relative to it. A recovered key makes both possible again, although the value
-//! remains unreadable.
+//! Indexes do not store keys, but read them from the records. If a record's key is unreadable, an
+//! index can therefore neither replace that record nor compare other keys with it. Recovering the
+//! key makes both possible again, although the value remains unreadable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};

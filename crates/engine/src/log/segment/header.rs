@@ -19,12 +19,12 @@ use crate::names::{SEGMENT_MAGIC, SEGMENT_VERSION};
 pub const HEADER_LENGTH: u64 = 64;
 
 /// Encodes the header of a segment.
-pub fn encode_header(store: u64, id: SegmentId, born: Sequence, role: SegmentRole) -> [u8; 64] {
+pub fn encode_header(store_id: u64, id: SegmentId, born: Sequence, role: SegmentRole) -> [u8; 64] {
     let mut out = [0; HEADER_LENGTH as usize];
     out[..8].copy_from_slice(&SEGMENT_MAGIC);
     out[8..12].copy_from_slice(&SEGMENT_VERSION.to_le_bytes());
     out[12..16].copy_from_slice(&(role as u32).to_le_bytes());
-    out[16..24].copy_from_slice(&store.to_le_bytes());
+    out[16..24].copy_from_slice(&store_id.to_le_bytes());
     out[24..32].copy_from_slice(&id.0.to_le_bytes());
     out[32..40].copy_from_slice(&born.0.to_le_bytes());
     let checksum = crc32c::crc32c(&out[..60]);
@@ -38,7 +38,7 @@ pub fn encode_header(store: u64, id: SegmentId, born: Sequence, role: SegmentRol
 /// # Errors
 /// Returns [`Error::NewerFormat`] for a valid header of a later version, and [`Error::Corrupt`] for
 /// any other mismatch.
-pub fn check_header(bytes: &[u8], path: &Path, store: u64, entry: &SegmentEntry) -> Result<()> {
+pub fn check_header(bytes: &[u8], path: &Path, store_id: u64, entry: &SegmentEntry) -> Result<()> {
     if bytes.get(..8) == Some(&SEGMENT_MAGIC) && bytes.len() >= 12 {
         let version = u32::from_le_bytes([bytes[8], bytes[9], bytes[10], bytes[11]]);
         if version > SEGMENT_VERSION && bytes.len() == 64 {
@@ -48,7 +48,7 @@ pub fn check_header(bytes: &[u8], path: &Path, store: u64, entry: &SegmentEntry)
             }
         }
     }
-    if bytes != encode_header(store, entry.id, entry.born, entry.role) {
+    if bytes != encode_header(store_id, entry.id, entry.born, entry.role) {
         let detail = "the header is not that of this segment of this store";
         return Err(Error::corrupt(path, 0, detail));
     }

@@ -42,9 +42,9 @@ impl<'g> MappedRecords<'g> {
 
     /// Starts to load a record into the CPU cache, if its file is mapped.
     #[inline]
-    pub fn prefetch(&mut self, place: Location) {
-        if let Some(mapped) = self.mapped(place)
-            && let Some(start) = mapped.bytes.get(place.offset() as usize..)
+    pub fn prefetch(&mut self, location: Location) {
+        if let Some(mapped) = self.mapped(location)
+            && let Some(start) = mapped.bytes.get(location.offset() as usize..)
         {
             prefetch(start);
         }
@@ -53,20 +53,21 @@ impl<'g> MappedRecords<'g> {
     /// Prefetches like [`prefetch`](MappedRecords::prefetch), but enough bytes for a larger record.
     #[cfg(feature = "server")]
     #[inline]
-    pub fn prefetch_block(&mut self, place: Location) {
-        let start = self.mapped(place).and_then(|it| it.bytes.get(place.offset() as usize..));
+    pub fn prefetch_block(&mut self, location: Location) {
+        let start = self.mapped(location).and_then(|it| it.bytes.get(location.offset() as usize..));
         crate::cpu_cache::prefetch_block(start.unwrap_or_default());
     }
 
-    /// Applies [`prefetch`](MappedRecords::prefetch) to up to [`PREFETCH_GROUP`] records. All
-    /// addresses are computed first, so that the CPU can translate many of them in parallel.
-    pub fn prefetch_group(&mut self, places: &[Location]) {
+    /// Works like [`prefetch`](MappedRecords::prefetch), but for a group of at most
+    /// [`PREFETCH_GROUP`] records. All addresses are computed before the first prefetch, so that
+    /// the CPU can perform many address translations in parallel.
+    pub fn prefetch_group(&mut self, locations: &[Location]) {
         let mut starts = [&[0; PREFETCHED_BYTES]; PREFETCH_GROUP];
-        for (start, place) in starts.iter_mut().zip(places) {
+        for (start, place) in starts.iter_mut().zip(locations) {
             let rest = self.mapped(*place).and_then(|it| it.bytes.get(place.offset() as usize..));
             *start = rest.and_then(<[u8]>::first_chunk).unwrap_or(start);
         }
-        starts[..places.len()].iter().for_each(|start| prefetch(*start));
+        starts[..locations.len()].iter().for_each(|start| prefetch(*start));
     }
 
     /// Verifies a record and passes it to `take`. Returns `None` if the record is not a

@@ -24,15 +24,15 @@ const MAX_PIECES: usize = 256;
 pub enum ValuePart<'p> {
     /// The first 32 bytes of the value.
     Start,
-    /// The byte range that the function computes from the value's length. A tagged value is always
-    /// read in full.
+    /// A byte range of the value. The closure receives the value's length and returns the range to
+    /// read. A tagged value is always read in full.
     #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only servers read ranges"))]
     Range(&'p dyn Fn(usize) -> Range<usize>),
 }
 
 impl ValuePart<'_> {
-    /// Returns the requested range and the piece size, or `None` if verifying individual pieces is
-    /// not worthwhile.
+    /// Returns the requested byte range, and the size of the pieces into which the value is divided
+    /// for verification. Returns `None` if it is not worthwhile to verify the value piece by piece.
     fn pieces(self, header: &Header) -> Option<(Range<usize>, usize)> {
         let (ValuePart::Range(wanted), length) = (self, header.value_length()) else { return None };
         let wanted = wanted(length);

@@ -15,7 +15,7 @@ use crate::manifest::SegmentRole;
 use crate::reclaim::Guard;
 use crate::record::{self, Header, Record, RecordDecodeError, RecordKind, StoredRecord};
 
-/// Bytes of a record that are read before its length is known.
+/// Number of bytes to fetch in the first read of a record, when its length is not known yet.
 const FIRST_FETCH: u64 = 512;
 /// Maximum length in bytes of a record that can be read on the fast path.
 pub(super) const SHORT_RECORD: u64 = 1024;
@@ -93,8 +93,8 @@ fn last_result<R>(
 }
 
 impl Segment {
-    /// Reads and verifies the record at `offset`, and passes it to `take`. If the device fails
-    /// during the first read, `take` is called a second time and that result is returned.
+    /// Reads and verifies the record at `offset`, and passes it to `on_record`. If the device fails
+    /// during the first read, `on_record` is called a second time and that result is returned.
     ///
     /// # Errors
     /// Returns [`Error::Corrupt`] if the record is invalid, [`Error::Io`] if it cannot be read, and
@@ -105,12 +105,12 @@ impl Segment {
         &self,
         guard: &Guard,
         offset: u64,
-        take: impl FnMut(&Header, &Record<'_>) -> R,
+        on_record: impl FnMut(&Header, &Record<'_>) -> R,
     ) -> Result<R> {
         if self.needs_cache_lookup() {
-            return last_result(take, |take| self.cold_record(guard, offset, take));
+            return last_result(on_record, |on_record| self.cold_record(guard, offset, on_record));
         }
-        self.read_record_uncached(guard, offset, take)
+        self.read_record_uncached(guard, offset, on_record)
     }
 
     #[cold]
@@ -260,15 +260,15 @@ impl Segment {
         })
     }
 
-    /// Reads a record like [`record`](Segment::record), but passes only its key to `take`.
-    pub fn key<R>(&self, guard: &Guard, offset: u64, take: impl Fn(&[u8]) -> R) -> Result<R> {
+    /// Reads a record like [`record`](Segment::record), but passes only its key to `on_key`.
+    pub fn key<R>(&self, guard: &Guard, offset: u64, on_key: impl Fn(&[u8]) -> R) -> Result<R> {
         if self.needs_cache_lookup()
             && let Some(CachedRecord { header, bytes }) =
                 self.read_from_cache(guard, offset, FetchScope::Record)?
         {
-            return Ok(take(&bytes[header.key_range()]));
+            return Ok(on_key(&bytes[header.key_range()]));
         }
-        self.stored_key(guard, offset, take)
+        self.stored_key(guard, offset, on_key)
     }
 
     #[inline]
@@ -284,8 +284,8 @@ impl Segment {
     /// Compares the key of the record at `offset` with `key`. As in
     /// [`match_key`](Segment::match_key), the checksum is skipped only if the keys are equal.
     pub fn compare_key(&self, guard: &Guard, offset: u64, key: &[u8]) -> Result<cmp::Ordering> {
-        // Segments written by compaction are sorted, so the search is likely to compare nearby
-        // records next.
+        // Also fetch the neighboring records if compaction wrote this segment. Such segments are
+        // sorted by key, so the search is likely to compare those records next.
         let need = if self.role == SegmentRole::Survivors {
             FetchScope::Neighbours
         } else {

@@ -13,8 +13,8 @@ use crate::log::segment::{HEADER_LENGTH, Segment, encode_header};
 use crate::manifest::{SegmentEntry, SegmentRole, SegmentState};
 use crate::record::ChecksumSalt;
 
-/// When the segment size is [limited](Segments::cap_segment_size_for_volume), it is chosen so that this
-/// many segments fit on the volume.
+/// When the segment size is [limited](Segments::cap_segment_size_for_volume), it is chosen so that
+/// this many segments fit on the volume.
 const SEGMENTS_IN_VOLUME: u64 = 32;
 /// Lower bound in bytes for the segment size limit derived from the volume size.
 const MIN_SIZE_LIMIT: u64 = 1 << 20;
@@ -47,13 +47,13 @@ impl Segments {
         self.size_limit.store(u64::MAX, Ordering::Relaxed);
     }
 
-    /// Durably creates an empty segment and adds it to the manifest. Records with a sequence number
-    /// below `born` must shadow nothing in it.
+    /// Durably creates an empty segment and adds it to the manifest. `born` must be chosen so that
+    /// no record with a lower sequence number supersedes a record in the new segment.
     ///
     /// # Errors
     /// Returns [`Error::DiskFull`], with nothing changed, if there is not enough space. Any failure
-    /// that leaves the disk in an unknown state fences the store, including running out of space
-    /// while syncing the renamed manifest.
+    /// that leaves the disk in an unknown state fences the store against further writes. This
+    /// includes running out of space while syncing the renamed manifest.
     pub fn create(
         &self,
         role: SegmentRole,
@@ -118,18 +118,18 @@ impl Segments {
         grown
     }
 
-    /// Resizes the disk reserve for a log that is `growth` bytes larger than it is now.
+    /// Resizes the disk reserve for a log that is `growth_bytes` bytes larger than it is now.
     ///
     /// # Errors
     /// Returns [`Error::DiskFull`] if the reserve could not be fully restored, and [`Error::Io`] on
     /// other failures.
-    pub fn replenish_disk_reserve(&self, growth: u64) -> Result<()> {
-        self.reserve.replenish(self.shares(0), self.shares(growth))
+    pub fn replenish_disk_reserve(&self, growth_bytes: u64) -> Result<()> {
+        self.reserve.replenish(self.shares(0), self.shares(growth_bytes))
     }
 
-    /// Computes how much disk space to reserve for each purpose once the log has grown by `growth`
-    /// bytes.
-    pub fn shares(&self, growth: u64) -> ReserveQuotas {
+    /// Computes how much disk space to reserve for each purpose once the log has grown by
+    /// `growth_bytes` bytes.
+    pub fn shares(&self, growth_bytes: u64) -> ReserveQuotas {
         let registry = self.registry();
         let mut log = 0;
         let mut stale = 0;
@@ -146,7 +146,7 @@ impl Segments {
         }
         let garbage = stale + tombstones.saturating_sub(log / TOMBSTONE_TOLERANCE_DIVISOR);
         ReserveQuotas::of(
-            log + growth,
+            log + growth_bytes,
             garbage,
             registry.by_id.len() as u64,
             self.typical_segment_size(),

@@ -72,9 +72,10 @@ impl Segments {
     /// Writes the manifest with the current state of all segments.
     ///
     /// # Errors
-    /// Returns [`Error::Fenced`] if the store is already fenced. [`Error::Io`] fences it unless
-    /// nothing was changed, whereas [`Error::DiskFull`] does so only if the new manifest had
-    /// already been renamed into place.
+    /// Returns [`Error::Fenced`] if the store is already fenced. If saving fails with
+    /// [`Error::Io`], the store is fenced unless nothing was changed. If it fails with
+    /// [`Error::DiskFull`], the store is fenced only if the new manifest had already been renamed
+    /// into place.
     pub fn save_manifest(&self) -> Result<()> {
         self.save_or_reject_writes(&self.registry())
     }

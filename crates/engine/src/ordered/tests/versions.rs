@@ -81,8 +81,8 @@ fn a_moved_record_is_found_in_every_version() {
     assert!(tree.relocate(&key, old, new));
     assert_eq!(tree.view(&pin()).find(&key, &log), Ok(Some(new)));
     assert_eq!(snapshot.view(&pin()).find(&key, &log), Ok(Some(new)));
-    // Once the key is removed, only the snapshot refers to its record, and relocation must still
-    // update it.
+    // Once the key is removed, only the snapshot refers to the key's record. Relocating the record
+    // must still update the snapshot's entry.
     let mut batch = tree.batch();
     batch.remove(&key, &log).unwrap();
     batch.commit();
@@ -92,8 +92,9 @@ fn a_moved_record_is_found_in_every_version() {
     assert!(snapshot.view(&pin()).contains(&key, newest));
 }
 
-/// Each batch increments one location and decrements another, so readers must always see the same
-/// sum. Simulated compaction toggles a bit that the readers ignore.
+/// Each batch increments the record location of one key and decrements that of another, so readers
+/// must always see the same sum of locations. Compaction is simulated by toggling a bit of the
+/// location, which the readers ignore.
 #[test]
 fn readers_see_whole_batches_while_nodes_are_reused() {
     const KEYS: u32 = 3_000;
@@ -168,8 +169,8 @@ fn old_nodes_are_freed_after_deferred_actions_ran_out_of_order() {
     tree.collect(0);
     await_actions();
 
-    // Make the deferred actions of two versions become runnable together. The nested `collect` then
-    // runs the later one first.
+    // Make the deferred actions of two tree versions become runnable at the same time. The nested
+    // `collect` call then runs the newer version's action first.
     let guard = crossbeam_epoch::pin();
     collect();
     guard.defer(collect);

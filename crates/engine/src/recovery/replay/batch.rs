@@ -84,8 +84,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// Replays one record of a batch that begins with a state record. The record is either another
-    /// state or a write made atomically with the states.
+    /// Replays one record of a batch that begins with a state record. The record being replayed is
+    /// either a state record or a write that was made atomically with the batch's state records.
     fn replay_with_state(
         &mut self,
         segment: &Arc<Segment>,
@@ -137,8 +137,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Updates the replay counters for a batch without applying it. Returns guards that keep
-    /// compaction from moving the older values that the batch's `Deadline` records point to.
+    /// Updates the replay counters for a batch without applying it. The batch's `Deadline` records
+    /// point to older values, and the returned guards keep compaction from moving those values.
     fn count_records(
         &mut self,
         segment: &Arc<Segment>,

@@ -53,8 +53,8 @@ impl Recovery<'_> {
             return Ok(());
         }
         let old = self.newest_of(record, hash, location);
-        // An unreadable old record must not fail recovery, because the original write may have been
-        // acknowledged without reading it.
+        // Recovery must not fail just because the key's previous record is unreadable. The write
+        // being replayed may have been acknowledged without that record ever being read.
         if old.is_err() && !is_counted && self.displace(record, hash, location)? {
             return Ok(());
         }
@@ -141,9 +141,9 @@ impl Recovery<'_> {
         Ok(true)
     }
 
-    /// Verifies the index entries that were replaced without reading their records. Entries with
-    /// unreadable records stay unverified, because the writes that replaced them may also have been
-    /// acknowledged without reading them.
+    /// Verifies the index entries that were replaced without their records being read. If a record
+    /// is unreadable, its entry stays unverified and recovery continues. This is not an error,
+    /// because the original write may likewise have been acknowledged without reading that record.
     pub(in crate::recovery) fn verify_displaced_entries(&mut self) -> Result<()> {
         self.displaced_bytes = 0;
         ignore_unreadable(blind::verify_all_blind_writes(&self.segments, &self.keyspaces))
@@ -217,8 +217,9 @@ impl Recovery<'_> {
             {
                 return read;
             }
-            // The corrupt record was later overwritten. Writers allow that if only the value is
-            // damaged, so match on the key alone.
+            // The key's previous record is corrupt, and the record being replayed overwrote it.
+            // Such a write is allowed if only the old value is damaged, so compare the keys without
+            // verifying the value.
             let found = segment.match_key(&guard, location.offset(), record.key)?;
             let sequence = Sequence(0);
             let kind = RecordKind::Set;
@@ -238,8 +239,8 @@ impl Recovery<'_> {
         Ok(old)
     }
 
-    /// Returns whether the record at `location` is covered by the checkpoint, and is therefore
-    /// older than the uncovered log record at `own`.
+    /// Returns whether the checkpoint covers the record at `location`. If so, that record is older
+    /// than the log record at `own`, which the checkpoint does not cover.
     fn precedes(&self, location: Location, guard: &Guard, own: Location) -> bool {
         let segment = |location| self.segments.get(location, guard);
         let (Some(old), Some(new)) = (segment(location), segment(own)) else { return false };

@@ -51,7 +51,7 @@ enum Step {
     Append(u16, Effects),
     /// Applies a shard's entries, except for the given number at the end.
     Apply(u16, usize),
-    /// Truncates a shard's unapplied entries, keeping the given number.
+    /// Truncates a shard's log so that only the given number of unapplied entries remain.
     Truncate(u16, usize),
     /// Purges a shard's applied entries, keeping the given number.
     Purge(u16, usize),
@@ -158,7 +158,7 @@ impl Log {
     }
 }
 
-/// Opens a store with colliding hashes and no memory budget, so that writes skip reading the
+/// Opens a store with colliding hashes and a memory budget of zero, so that writes skip reading the
 /// records that they replace.
 fn open_cold(disk: &SimDisk) -> KvStore {
     let options = Options::tiny_for_tests()
@@ -428,8 +428,8 @@ fn random_steps_leave_what_a_map_has() {
     }
 }
 
-/// Compaction finds that a value has been replaced while the commit of the replacing entry exists
-/// only in memory.
+/// Covers the case in which compaction finds that a log entry has replaced a value, but the commit
+/// of that entry has not been persisted yet.
 #[test]
 fn a_value_stays_while_a_restart_can_uncover_the_record_that_refers_to_it() {
     let set = |key, length| (key, Effect::Set { length, lives: None });

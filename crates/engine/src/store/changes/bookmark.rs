@@ -33,7 +33,8 @@ const TAIL: u64 = 512;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bookmark {
     store: u64,
-    /// A sequence number before which all writes had been applied when the bookmark was taken.
+    /// All writes with a lower sequence number than this had been applied when the bookmark was
+    /// taken.
     first_unapplied: Sequence,
     /// For each segment, the offset up to which its records were applied.
     offsets: BTreeMap<SegmentId, u64>,
@@ -68,8 +69,9 @@ impl KvStore {
     }
 
     fn cleared_sequences(&self) -> BTreeSet<(KeyspaceNumber, Sequence)> {
-        // Take the appender lock so that no keyspace is being cleared. A clear holds this lock and
-        // notifies the watcher both before and after it removes the keys.
+        // Take the appender lock to ensure that no keyspace is in the middle of being cleared. The
+        // clear operation holds this lock and notifies the watcher both before and after it removes
+        // the keys.
         let _appender = self.core().log_end.lock();
         self.contents()
             .keyspaces
@@ -128,8 +130,8 @@ impl Bookmark {
     }
 
     /// Returns the number of log bytes that [`report_changes`](Bookmark::report_changes) would
-    /// read. Returns `None` if the bookmark is too old, because compaction may have removed the
-    /// only record of a later change.
+    /// read. Returns `None` if the bookmark is so old that compaction may have removed all trace of
+    /// a change made after it.
     pub fn bytes_to_catch_up(&self, store: &KvStore) -> Option<u64> {
         let segments = store.contents().segments.all();
         let keeps_tombstones = |it: &Arc<Segment>| {
@@ -140,8 +142,8 @@ impl Bookmark {
     }
 
     /// Notifies `watcher` of every key that has changed and every keyspace that has been cleared
-    /// since the bookmark. Range removals are not reported, and some unchanged keys may be.
-    /// Compaction is blocked during the call.
+    /// since the bookmark. Range removals are not reported. Some keys may be reported even though
+    /// they have not changed. Compaction is blocked during the call.
     ///
     /// # Errors
     /// Returns [`Error::OtherStore`] if the bookmark belongs to a different history, or

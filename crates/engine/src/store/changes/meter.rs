@@ -37,8 +37,8 @@ pub trait RecordMeter: Debug + Send + Sync {
     /// Returns whether the records of `keyspace` should be reported to this meter.
     fn covers(&self, keyspace: KeyspaceNumber) -> bool;
 
-    /// Returns the length limit for passing values with this tag to [`weigh`](RecordMeter::weigh).
-    /// The contents of longer values are not needed.
+    /// Returns the maximum length of a value with this tag whose contents
+    /// [`weigh`](RecordMeter::weigh) needs. Longer values are weighed without their contents.
     fn longest_needed(&self, tag: ValueTag) -> usize;
 
     /// Computes a record's contribution to the totals. Must always return the same result for the
@@ -207,7 +207,7 @@ impl MeterReporter<'_> {
         })
     }
 
-    /// Returns the weight of the record at `offset`, or `None` if it cannot be read.
+    /// Measures the record at `offset` with `meter`. Returns `None` if the record cannot be read.
     fn weigh(
         &self,
         meter: &dyn RecordMeter,
@@ -275,13 +275,13 @@ impl crate::KvStore {
         self.contents().metering.is_initial_scan_running()
     }
 
-    /// Advances the meter's initial scan by up to `records` records. Corrupt records are skipped,
-    /// as is the rest of a segment after a corrupt header. Only one thread may call this.
-    pub fn advance_meter_scan(&self, records: usize) {
+    /// Advances the meter's initial scan by up to `max_records` records. Corrupt records are
+    /// skipped, as is the rest of a segment after a corrupt header. Only one thread may call this.
+    pub fn advance_meter_scan(&self, max_records: usize) {
         let contents = self.contents();
         let guard = crate::reclaim::pin();
         let mut segment = None::<Arc<Segment>>;
-        for _ in 0..records {
+        for _ in 0..max_records {
             let Some((meter, next)) = contents.metering.meter().filter(|it| it.1 != END) else {
                 return;
             };
@@ -292,8 +292,8 @@ impl crate::KvStore {
                 Some(segment) if segment.id == next.0 && next.1 >= HEADER_LENGTH => {
                     MeterReporter(contents).count_record(&*meter, segment, next.1, &guard);
                 }
-                // Look up the segment again under the lock, because a new segment may have received
-                // an applied record by now.
+                // Look up the segment again under the lock, because a record may have been written
+                // to a new segment and applied in the meantime.
                 _ => MeterReporter(contents).advance(next, |_| {
                     contents.segments.from(next.0).map_or(END, |it| (it.id, HEADER_LENGTH))
                 }),
@@ -303,7 +303,8 @@ impl crate::KvStore {
 }
 
 impl MeterReporter<'_> {
-    /// Advances the initial scan from `place`, unless it has been restarted concurrently.
+    /// Moves the meter's initial scan from `place` to the position that `next` returns. Does
+    /// nothing if the scan has been restarted in the meantime.
     fn advance(&self, place: MeterPosition, next: impl FnOnce(&dyn RecordMeter) -> MeterPosition) {
         if let Some(count) = self.0.metering.lock().as_mut().filter(|count| count.next == place) {
             count.next = next(&*count.meter);
@@ -332,8 +333,8 @@ impl MeterReporter<'_> {
         let hash = self.0.hash(&key);
         let location = segment.location(offset);
         let weigh = || self.weigh(meter, keyspace, segment, offset, guard);
-        // Weigh the record before locking the index, because its value may have to be read from
-        // disk.
+        // Measure the record before locking the index, because measuring may require reading the
+        // record's value from disk.
         let weight = keyspace.index.contains(guard, hash, &key, location).then(weigh);
         let index = keyspace.index.lock();
         let weight = index.contains(hash, &key, location).then(|| weight.unwrap_or_else(weigh));

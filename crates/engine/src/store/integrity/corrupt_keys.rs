@@ -45,7 +45,7 @@ pub enum CorruptionDiagnosis {
     Gone,
     /// The corrupt record is stale, so no key is affected.
     Unused,
-    /// The corrupt record belongs to this key, and writing the key replaces it.
+    /// The corrupt record belongs to the given key. Writing that key replaces the record.
     Key(KeyspaceNumber, Vec<u8>),
     /// The corrupt record is live, but its key has not been identified yet.
     Hidden(UnreadableKey),
@@ -74,20 +74,21 @@ struct Gap {
     records: BTreeSet<Location>,
 }
 
-/// A filter that another store can use to find candidates for the unknown keys of corrupt records.
-/// It may also match unrelated keys.
+/// Describes what is known about the keys of corrupt records when the keys themselves cannot be
+/// read. Another store can use this filter to find which of its keys they might be. The filter may
+/// also match unrelated keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CandidateKeyFilter {
     /// The hash seed with which `tags` were computed.
     pub seed: u64,
     /// Partial hashes of the unknown keys, by keyspace number.
     pub tags: BTreeMap<u16, BTreeSet<u64>>,
-    /// The key ranges that contain unknown keys, by keyspace number.
+    /// For each keyspace number, the key ranges that contain keys made unreadable by corruption.
     pub ranges: BTreeMap<u16, Vec<KeyBounds>>,
 }
 
 impl CandidateKeyFilter {
-    /// Returns whether `key` could be one of the unknown keys.
+    /// Returns whether `key` could be one of the keys that corruption has made unreadable.
     pub fn matches(&self, keyspace: KeyspaceNumber, key: &[u8]) -> bool {
         let tag = || KeyHash::of(HashSeed(self.seed), key).tag().bits();
         let mut ranges = self.ranges.get(&keyspace.0).into_iter().flatten();
@@ -110,8 +111,8 @@ impl UnreadableKey {
         self.keyspace.number
     }
 
-    /// Returns whether the entry is in a hash index, which can recognize its key among arbitrary
-    /// candidates.
+    /// Returns whether the entry is in a hash index. If so, the stored hash can be used to pick out
+    /// the unreadable key from any set of candidate keys.
     pub fn is_hashed(&self) -> bool {
         matches!(self.clue, Clue::Tag(_))
     }
@@ -132,8 +133,8 @@ impl UnreadableKey {
         Some(bytes[header.key_range()].to_vec())
     }
 
-    /// Returns candidate keys: the stored key, its single-bit variants, and the keys that are
-    /// possible if the header is corrupt.
+    /// Returns guesses for the record's true key: the key as stored, each variant of it with one
+    /// bit flipped, and the keys that the record could contain if its header is corrupt.
     pub fn candidate_keys(&self) -> Vec<Vec<u8>> {
         let mut guesses = Vec::new();
         if let Some(key) = self.apparent() {
@@ -167,16 +168,16 @@ impl UnreadableKey {
 
 /// Identifying the keys of corrupt records.
 impl KvStore {
-    /// Returns up to `most` corrupt positions that reads have encountered, and removes them from
-    /// the pending list.
-    pub fn take_corruption_reports(&self, most: usize) -> Vec<Error> {
+    /// Returns up to `max_reports` corrupt positions that reads have encountered, and removes them
+    /// from the pending list.
+    pub fn take_corruption_reports(&self, max_reports: usize) -> Vec<Error> {
         let of_segment = |segment: Arc<Segment>| {
             std::iter::from_fn(move || {
                 let offset = segment.corrupt.take_next_offset()?;
                 Some(Error::corrupt(&segment.path, offset, RecordDecodeError::Checksum.describe()))
             })
         };
-        self.contents().segments.all().into_iter().flat_map(of_segment).take(most).collect()
+        self.contents().segments.all().into_iter().flat_map(of_segment).take(max_reports).collect()
     }
 
     /// Returns a diagnosis for each of the given corruption errors, which must refer to distinct
@@ -184,15 +185,18 @@ impl KvStore {
     ///
     /// # Errors
     /// Returns [`Error::Closed`] if the store is closed.
-    pub fn diagnose_corruption(&self, places: &[Error]) -> Result<Vec<CorruptionDiagnosis>> {
+    pub fn diagnose_corruption(
+        &self,
+        corruption_errors: &[Error],
+    ) -> Result<Vec<CorruptionDiagnosis>> {
         let contents = self.contents();
         contents.check_open()?;
         let mut examination = Examination {
             contents,
             open: BTreeMap::new(),
-            diagnoses: vec![CorruptionDiagnosis::Gone; places.len()],
+            diagnoses: vec![CorruptionDiagnosis::Gone; corruption_errors.len()],
         };
-        for (number, place) in places.iter().enumerate() {
+        for (number, place) in corruption_errors.iter().enumerate() {
             if let Some((segment, offset)) = self.core().locate_corruption(place)
                 && offset < segment.end()
                 && !segment.is_intact(&pin(), offset)
@@ -206,7 +210,8 @@ impl KvStore {
         Ok(examination.diagnoses)
     }
 
-    /// Builds a filter that another store can use to find candidates for these unknown keys.
+    /// Builds a filter from what is known about the unreadable keys in `hidden`. Another store can
+    /// use the filter to find which of its own keys they might be.
     pub fn candidate_key_filter<'h>(
         &self,
         hidden: impl IntoIterator<Item = &'h UnreadableKey>,
@@ -227,9 +232,9 @@ impl KvStore {
         clues
     }
 
-    /// Identifies the key of a corrupt record among `candidates`, or returns `None` if too few or
-    /// too many match. Once identified, the record no longer blocks writes for as long as the store
-    /// stays open.
+    /// Determines which of `candidates` is the key of a corrupt record, or returns `None` if too
+    /// few or too many of them match. Once its key is known, the record stops blocking writes. The
+    /// key is remembered only until the store is closed.
     pub fn identify_unreadable_key(
         &self,
         hidden: &UnreadableKey,
@@ -252,7 +257,8 @@ impl KvStore {
                 && matches!(index.find(&guard, hash, key, has_key), Ok(None))
         };
         let keys: BTreeSet<&[u8]> = candidates.iter().copied().filter(fits).collect();
-        // Collect, in key order, the corrupt entries that match these candidates equally well.
+        // Several corrupt index entries may match the same candidate keys. Collect all of them, in
+        // key order.
         let entries: Vec<Location> = match (&hidden.clue, index) {
             (Clue::Gap(gap), KeyIndex::Ordered(tree)) => {
                 let alike = tree.view(&guard).candidate_locations(keys.first()?);
@@ -314,8 +320,9 @@ impl Examination<'_> {
         self.diagnoses[number] = hidden.diagnosis();
     }
 
-    /// Handles a corrupt record whose index entry was replaced by a write of the key `by`. Because
-    /// the hashes match, the record is treated as a stale version of that key.
+    /// Handles a corrupt record whose index entry was replaced when the key `by` was written. The
+    /// record's key must have had the same hash as `by`, so the record is treated as a stale
+    /// version of `by`.
     fn meet_displaced(&mut self, at: Location, by: &[u8]) {
         let Some((_, segment)) = self.open.remove(&at) else { return };
         segment.corrupt.set_key(at.offset(), by);

@@ -33,8 +33,8 @@ pub struct FlippedBit {
 }
 
 impl FlippedBit {
-    /// Looks for a single-bit error at the position in `corruption`, the error returned when
-    /// opening the store in `directory`.
+    /// Looks for a single flipped bit at the position that `corruption` reports. `corruption` is
+    /// the error that occurred while opening the store in `directory`.
     pub fn find(directory: &Path, options: &Options, corruption: &Error) -> Option<FlippedBit> {
         let Error::Corrupt { path, offset, .. } = corruption else { return None };
         let (names, lock) =
@@ -46,8 +46,9 @@ impl FlippedBit {
         let length = file.length().checked_sub(*offset)?.min(MAX_LENGTH);
         let mut bytes = file.read_copy(*offset, length as usize).ok()?;
         let (header, position) = correct_single_bit(&mut bytes, salt, *offset)?;
-        // Never correct a dictionary. A multi-bit error can look like a single-bit one, no peer
-        // could confirm the result, and many values depend on it.
+        // Never correct a compression dictionary, because many values depend on it and the
+        // correction could be wrong. A multi-bit error can look like a single-bit error, and no
+        // peer could confirm the result.
         if header.kind() == RecordKind::Dictionary {
             return None;
         }

@@ -1,6 +1,6 @@
 //! Quarantines corrupt data that is no longer needed, so that recovery does not read it and fail.
 //!
-//! What this takes depends on the state of the affected segment:
+//! The necessary steps depend on the state of the affected segment:
 //!
 //! ```text
 //!  sealed, covered by the checkpoint, no entries of replicated logs   ─▶ recovery does not read it
@@ -20,15 +20,15 @@ use crate::store::core::StoreCore;
 /// The result of trying to make recovery skip a corrupt position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum QuarantineOutcome {
-    /// Recovery will skip the position, provided that the checkpoint is valid.
+    /// Recovery will skip the corrupt position, provided that the checkpoint is valid.
     Yes,
     /// The segment contains entries that recovery needs. Purge each listed shard's log up to the
     /// given index, and try again.
     Needed(Vec<(ShardId, EntryIndex)>),
     /// An operation on the segment has not finished. Try again later.
     NotYet,
-    /// The segment contains an unapplied entry that cannot be read, so its log can never make
-    /// progress. The store must be replaced.
+    /// The segment contains an unapplied entry that cannot be read, so the replicated log that owns
+    /// the entry can never make progress. The store must be replaced.
     Never,
 }
 
@@ -64,8 +64,8 @@ impl StoreCore {
         }
         drop(appender);
         self.syncer.seal_full_segments()?;
-        // Ignore errors. If there is no space to write new replica states, the state records in
-        // this segment are still needed, so the segment cannot be quarantined yet.
+        // Ignore errors. If there is no space to save the replica states, the old state records in
+        // this segment remain in use. That only means that the segment cannot be quarantined yet.
         let _ = self.save_replica_states();
         let needed = self.replicas.last_entries_in_segment(segment.id);
         if !needed.is_empty() {

@@ -44,17 +44,19 @@ pub struct ScrubFinding {
 /// The kind of data stored at a corrupt position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CorruptContent {
-    /// The record of this key in the default keyspace. Writing the key replaces it.
+    /// The record of the given key in the default keyspace. Writing the key again replaces the
+    /// corrupt record.
     Key(Vec<u8>),
-    /// The record of this key in a keyspace other than the default. Writing the key replaces it.
+    /// The record of the given key in a keyspace other than the default. Writing the key replaces
+    /// the corrupt record.
     KeyIn(KeyspaceNumber, Vec<u8>),
-    /// The record of a key that cannot be determined.
+    /// A record whose key cannot be determined.
     UnknownKey,
     /// Data that no key needs. [`KvStore::quarantine`](crate::KvStore::quarantine) makes recovery
     /// skip it.
     Unused,
-    /// A segment header, which is needed to open the store, or a copy of the segment's dictionary.
-    /// The scrub has already repaired it from data in memory.
+    /// The corruption is in a segment header, which is needed to open the store, or in a copy of
+    /// the segment's compression dictionary. The scrub has already repaired it from data in memory.
     SegmentHeader,
 }
 
@@ -63,7 +65,8 @@ pub enum CorruptContent {
 pub enum RepairOutcome {
     /// The record's original contents have been restored.
     Yes,
-    /// The given value was not the original one, or the header of the record is corrupt as well.
+    /// The record was not repaired. Either the supplied value was not the original one, or the
+    /// record's header is corrupt as well.
     No,
 }
 
@@ -169,7 +172,8 @@ impl Scrubber<'_> {
             for offset in self.contents.live_record_offsets(segment, part) {
                 let error = Error::corrupt(&segment.path, offset, why.describe());
                 let key = self.key_at(offset, &guard);
-                // The record may have been replaced or moved since it was looked up.
+                // Read the record again before reporting it, because it may have been replaced or
+                // moved since it was looked up.
                 if segment.read_record_uncached(&guard, offset, |_, _| ()).is_err() {
                     lives = true;
                     self.contents.hides_keys.fetch_or(key.is_none(), Ordering::AcqRel);
@@ -233,7 +237,8 @@ impl Scrubber<'_> {
         Ok(Some(error))
     }
 
-    /// Restores the copies of the dictionary from memory, if one is corrupt.
+    /// If one of the segment's on-disk copies of its compression dictionary is corrupt, restores it
+    /// from the dictionary in memory.
     fn restore_dictionary(&self) -> Result<Option<Error>> {
         let segment = self.segment;
         let Some(dictionary) = segment.dictionary.get() else { return Ok(None) };
@@ -246,7 +251,8 @@ impl Scrubber<'_> {
         else {
             return Ok(None);
         };
-        // Rewrite only the damaged bytes, so that a power failure cannot tear the intact copy.
+        // Rewrite only the damaged bytes, so that a power failure during the write cannot damage
+        // the other, intact copy of the dictionary.
         self.rewrite(HEADER_LENGTH + first as u64, &right[first..=last])?;
         segment.resume_compaction();
         let detail = "a copy of the dictionary has changed";

@@ -1,4 +1,4 @@
-//! Verifies a store: reads all data and checks it.
+//! Verifies the integrity of a store by reading and checking all of its data.
 
 use std::ops::ControlFlow;
 use std::path::Path;

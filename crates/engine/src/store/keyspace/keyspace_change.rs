@@ -38,7 +38,8 @@ pub fn is_keyspace_missing(segments: &Segments, name: &str) -> bool {
 }
 
 impl KeyspaceChange<'_> {
-    /// Begins a change that only adds keyspaces, or records their types.
+    /// Begins a change that removes nothing. It may only create keyspaces or record their key and
+    /// value types.
     pub fn begin_additive_change(core: &StoreCore) -> Result<KeyspaceChange<'_>> {
         core.contents.check_writable()?;
         let appender = core.syncer.sync_and_lock_appender()?;

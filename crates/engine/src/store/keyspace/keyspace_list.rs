@@ -60,7 +60,7 @@ impl KvStore {
     ///
     /// # Errors
     /// Fails like [`keyspace`](KvStore::keyspace). Returns [`Error::TooManyKeyspaces`] if the
-    /// number is in use or was recently.
+    /// number is in use or was in use until recently.
     #[cfg(feature = "server")]
     pub fn keyspace_with_number(
         &self,
@@ -72,12 +72,12 @@ impl KvStore {
         Ok(Keyspace { open: Arc::clone(&self.open), state })
     }
 
-    /// Opens several keyspaces like [`keyspace_with_number`](KvStore::keyspace_with_number), creating all
-    /// missing ones with a single manifest write.
+    /// Opens several keyspaces like [`keyspace_with_number`](KvStore::keyspace_with_number),
+    /// creating all missing ones with a single manifest write.
     ///
     /// # Errors
-    /// Fails like [`keyspace_with_number`](KvStore::keyspace_with_number), in which case no keyspace has
-    /// been created.
+    /// Fails like [`keyspace_with_number`](KvStore::keyspace_with_number), in which case no
+    /// keyspace has been created.
     #[cfg(feature = "server")]
     pub fn keyspaces_with_numbers(
         &self,

@@ -34,17 +34,17 @@ use crate::store::write::group_commit::{CommitLeader, PanicGuard};
 const TICK: Duration = Duration::from_millis(250);
 /// Number of maintenance rounds between checks that the store's files still exist.
 const FILE_CHECK_ROUNDS: u32 = 8;
-/// Number of maintenance rounds between checks for freed index memory to return to the operating
+/// Number of maintenance rounds between two attempts to return unused index memory to the operating
 /// system.
 const MEMORY_CHECK_ROUNDS: u32 = 8;
-/// Free memory that ordered indexes may retain while the store is idle, as a percentage of their
-/// memory in use.
+/// Free memory that ordered indexes may retain while the store is idle, as a percentage of the
+/// memory that they use.
 const TOLERATED_IDLE: u64 = 20;
-/// Free memory that ordered indexes may retain under write load, as a percentage of their memory in
-/// use. It is higher than when idle because writes reuse the memory.
+/// Free memory that ordered indexes may retain under write load, as a percentage of the memory that
+/// they use. The limit is higher than for an idle store, because writes reuse the free memory.
 const TOLERATED_BUSY: u64 = 50;
-/// Index entries that were replaced without reading their records are verified each time the log
-/// grows by `1 / UNVERIFIED_PART` of its size.
+/// Blind writes are verified each time the log grows by `1 / UNVERIFIED_PART` of its size. A blind
+/// write replaces an index entry without reading the old record.
 const UNVERIFIED_PART: u64 = 8;
 /// How long the commit thread sleeps between iterations unless it is woken.
 const COMMIT_TICK: Duration = Duration::from_millis(50);
@@ -123,8 +123,8 @@ fn commit_loop(core: &StoreCore) {
         if core.contents.segments.fence.check().is_ok() {
             core.expirer.remove_due_keys();
         }
-        // Persist the clock from this thread too, because the maintenance thread may be blocked by
-        // a long backup.
+        // Persist the expiry clock from this thread too. The maintenance thread normally does so,
+        // but it may be blocked by a long backup.
         if core.contents.segments.clock.is_ahead_of_manifest() {
             expiry::persist_clock(&core.contents.segments);
         }
@@ -161,8 +161,8 @@ fn maintenance_loop(core: &StoreCore) {
 #[derive(Default)]
 struct MaintenanceState {
     appended: u64,
-    /// The total bytes appended to the log at the time when the index entries replaced by blind
-    /// writes were last verified.
+    /// The total number of bytes appended to the log, as of the last verification of blind writes.
+    /// A blind write replaces an index entry without reading its record.
     verified_at: Option<u64>,
     rounds: u32,
     idle_rounds: u32,
@@ -172,7 +172,8 @@ struct MaintenanceState {
     has_more: bool,
     /// Size of all indexes at the last check, in bytes.
     index_bytes: u64,
-    /// Size of all indexes when free memory was last returned, in bytes.
+    /// The total size of all indexes, in bytes, at the time when free memory was last returned to
+    /// the operating system.
     returned_at: u64,
 }
 
@@ -211,9 +212,9 @@ fn check_files(core: &StoreCore) {
 }
 
 impl MaintenanceState {
-    /// Runs one round of maintenance. Errors are not returned, and failed work is retried in the
-    /// next round: a full disk may recover, corruption is reported when the data is read, and any
-    /// other error fences the store.
+    /// Runs one round of maintenance. Failed work is retried in the next round. Errors need not be
+    /// returned, because a full disk may recover, corruption is reported when the data is read, and
+    /// any other error fences the store.
     fn round(&mut self, core: &StoreCore) {
         self.rounds = self.rounds.wrapping_add(1);
         if self.rounds.is_multiple_of(FILE_CHECK_ROUNDS) {
@@ -267,9 +268,12 @@ impl MaintenanceState {
         self.has_more |= core.compactor.compress_next_segment().is_ok_and(|done| done.segments > 0);
     }
 
-    /// Verifies the index entries that were replaced without reading their records, if they use too
-    /// much memory or may be hiding many stale bytes from compaction. An idle store always verifies
-    /// them, which keeps key counts fast.
+    /// Verifies the displaced index entries, which writes have replaced without reading their
+    /// records.
+    ///
+    /// This is done if those entries use too much memory, or if they may account for many stale
+    /// bytes that compaction does not know about. An idle store always verifies them, so that
+    /// counting the keys stays fast.
     fn verify_displaced(&mut self, core: &StoreCore, effort: CompactionGoal) {
         let StoreContents { segments, keyspaces, .. } = &*core.contents;
         let appended = core.log_end.lock().appended;
@@ -291,8 +295,8 @@ impl MaintenanceState {
     /// Returns freed index memory to the operating system if the size of the indexes has changed
     /// significantly. The allocator might otherwise hold on to replaced tables and removed chunks.
     fn return_memory(&mut self, core: &StoreCore) {
-        // Use the size from the previous check, because readers may still be using memory that has
-        // been replaced since then.
+        // Base the decision on the index size at the previous check. Memory that has been replaced
+        // since then may still be in use by readers, and cannot be returned yet.
         let before =
             std::mem::replace(&mut self.index_bytes, core.contents.keyspaces.index_bytes());
         if before.abs_diff(self.returned_at) > (1 << 20) + before / 8 {

@@ -76,8 +76,9 @@ impl StoreCore {
         };
         // Leave out unsealed segments, which contain only writes made after the backup started.
         manifest.segments.retain(|segment| segment.state == SegmentState::Sealed);
-        // Record the exact time in the backup. A live store records a time slightly in the future
-        // so that expired keys stay expired, but no client has seen a key expire in the backup.
+        // Record the exact current time in the backup. A live store records a time slightly in the
+        // future, so that keys that clients have seen expire stay expired after a restart. The
+        // backup needs no such margin, because no client has read from it.
         manifest.clock = self.contents.segments.clock.current_state();
         let total: u64 = manifest.segments.iter().map(|segment| segment.synced).sum();
         let mut report = BackupReport::default();
@@ -91,8 +92,8 @@ impl StoreCore {
             report.segments += 1;
             report.bytes += segment.synced;
         }
-        // Ignore errors, because the checkpoint is only a cache, and is valid only if no segment is
-        // missing.
+        // Ignore errors, because the checkpoint is only a cache. In any case, it can be used only
+        // if the backup has all of its segments.
         let _ = disk.hard_link(
             &self.contents.segments.names.checkpoint_path(),
             &copy.names.checkpoint_path(),
@@ -179,8 +180,8 @@ fn copy_unchanging(
     })
 }
 
-/// Prevents root from backing up into a directory that belongs to a user other than the store's
-/// owner, because that user could then read all the data.
+/// When running as root, rejects a backup directory that belongs to neither root nor the store's
+/// owner. The directory's owner could otherwise read all the data.
 fn refuse_other_owner(core: &StoreCore, directory: &Path) -> Result<()> {
     let disk = &*core.contents.segments.disk;
     match disk.other_owner(directory) {

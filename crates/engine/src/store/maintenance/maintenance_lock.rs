@@ -16,7 +16,8 @@ pub struct MaintenanceLock {
     /// The thread that holds the lock. It is tracked to detect reentrant calls from user code that
     /// runs while the lock is held.
     holder: Mutex<Option<ThreadId>>,
-    /// Records left behind by cleared keyspaces, which the next holder of the lock counts as stale.
+    /// Records left behind by cleared keyspaces. The next thread to acquire the lock marks them as
+    /// stale.
     pub abandoned: PendingStaleRecords,
 }
 

@@ -48,14 +48,14 @@ impl Signals {
         self.wants_commit.swap(false, Ordering::AcqRel)
     }
 
-    /// Blocks the commit thread until it is woken or `longest` has elapsed.
-    pub fn wait_for_commit_request(&self, longest: Duration) {
-        self.commit.wait(longest);
+    /// Blocks the commit thread until it is woken or `timeout` has elapsed.
+    pub fn wait_for_commit_request(&self, timeout: Duration) {
+        self.commit.wait(timeout);
     }
 
-    /// Blocks the maintenance thread until it is woken or `longest` has elapsed.
-    pub fn wait_for_maintenance(&self, longest: Duration) {
-        self.maintenance.wait(longest);
+    /// Blocks the maintenance thread until it is woken or `timeout` has elapsed.
+    pub fn wait_for_maintenance(&self, timeout: Duration) {
+        self.maintenance.wait(timeout);
     }
 
     /// Wakes the maintenance thread so that it starts its next round immediately.

@@ -67,17 +67,18 @@ impl OrderedView<'_> {
         self.tree.nth_element(rank).map(|(found, number)| (IndexedRecord::new(found), number))
     }
 
-    /// Iterates over the records with keys in `from..to`, starting at the given `end` of the range.
+    /// Iterates over the records with keys in `from..to`, starting at the given `starting_end` of
+    /// the range.
     pub fn between<'a>(
         &'a self,
         (from, to): (&'a [u8], &'a [u8]),
-        end: End,
+        starting_end: End,
     ) -> Result<impl Iterator<Item = Result<IndexedRecord>> + 'a> {
-        let (first, limit) = if end == End::Start { (from, to) } else { (to, from) };
+        let (first, limit) = if starting_end == End::Start { (from, to) } else { (to, from) };
         let mut cursor = self.tree.seek(SeekPosition::Before(first), self.records)?;
         let wanted = InlineKeyPrefix::new(limit, RecordContent::Plain);
         Ok(std::iter::from_fn(move || {
-            let next = if end == End::Start {
+            let next = if starting_end == End::Start {
                 cursor.next_with_key_prefix()
             } else {
                 cursor.previous_with_key_prefix()
@@ -86,10 +87,12 @@ impl OrderedView<'_> {
                 Some(order) => Ok(order.is_lt()),
                 None => cursor
                     .distance_to(SeekPosition::Before(limit), self.records)
-                    .map(|entries| entries >= isize::from(end == End::End)),
+                    .map(|entries| entries >= isize::from(starting_end == End::End)),
             };
             is_less
-                .map(|is_less| (is_less == (end == End::Start)).then(|| IndexedRecord::new(next)))
+                .map(|is_less| {
+                    (is_less == (starting_end == End::Start)).then(|| IndexedRecord::new(next))
+                })
                 .transpose()
         }))
     }
@@ -101,12 +104,12 @@ impl OrderedView<'_> {
         known.map_or_else(|| self.records.compare(record.location, key), Ok)
     }
 
-    /// Passes the key of a record to `take`.
+    /// Passes the key of a record to `visit`.
     #[inline]
-    pub fn with_key<T>(&self, record: &IndexedRecord, take: impl Fn(&[u8]) -> T) -> Result<T> {
+    pub fn with_key<T>(&self, record: &IndexedRecord, visit: impl Fn(&[u8]) -> T) -> Result<T> {
         match record.head.has_whole_key() {
-            true => Ok(record.head.with_key_prefix(take)),
-            false => self.records.with_key(record.location, take),
+            true => Ok(record.head.with_key_prefix(visit)),
+            false => self.records.with_key(record.location, visit),
         }
     }
 
@@ -147,13 +150,13 @@ pub struct RecordBatchReader<'v> {
 }
 
 impl RecordBatchReader<'_> {
-    /// Calls `take` with the key and value of the next record, like
+    /// Calls `on_record` with the key and value of the next record, like
     /// [`OrderedView::with_key_and_value`].
     ///
     /// # Panics
     /// Panics if all records have already been read.
     #[inline]
-    pub fn read_next<T>(&mut self, mut take: impl FnMut(&[u8], &[u8]) -> T) -> Result<T> {
+    pub fn read_next<T>(&mut self, mut on_record: impl FnMut(&[u8], &[u8]) -> T) -> Result<T> {
         self.places
             .as_slice()
             .get(PREFETCH_DISTANCE)
@@ -161,13 +164,13 @@ impl RecordBatchReader<'_> {
         let location = self.places.next().expect("a record is left");
         let taken = self.mapped.read(location, |set| {
             let (key, value) = set.content.split_at(set.key_length);
-            take(key, value)
+            on_record(key, value)
         });
         taken.map_or_else(
             || {
                 self.view.with_key_and_value(
                     &IndexedRecord::new((location, InlineKeyPrefix::UNKNOWN)),
-                    take,
+                    on_record,
                 )
             },
             Ok,

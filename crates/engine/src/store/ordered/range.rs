@@ -32,8 +32,8 @@ use crate::store::{Entry, Keyspace};
 /// Number of records in the first batch that a range iterator reads.
 const FIRST_BATCH_SIZE: usize = 16;
 const MAX_BATCH_SIZE: usize = 1024;
-/// After the first batch, a range iterator reads `1 / BATCH_SIZE_DIVISOR` as many records as it has
-/// requested so far. This limits wasted reads when the caller stops early.
+/// The size of each batch after the first is the number of records that the range iterator has
+/// requested so far, divided by this value. This limits wasted reads when the caller stops early.
 const BATCH_SIZE_DIVISOR: usize = 3;
 
 /// An iterator over the entries in a key range, in order. Created by [`Keyspace::range`] and
@@ -52,7 +52,8 @@ pub struct Range {
     snapshot: Option<Snapshot>,
     /// The part of the key range that has not been read yet.
     rest: OwnedKeyRange,
-    /// The cached ranks of `rest` in the most recently read version of the index.
+    /// The ranks at which `rest` starts and ends, cached from the most recently read version of the
+    /// index.
     ranks: Option<Ranks>,
     /// Whether reading has finished, either because `rest` is empty or because of an error.
     is_read: bool,
@@ -79,7 +80,7 @@ struct Ranks {
 pub enum End {
     /// The end with the smallest key.
     Start = 0,
-    /// The end with the greatest key.
+    /// The upper end of the range, which has the greatest key.
     End = 1,
 }
 
@@ -88,18 +89,19 @@ impl End {
         if self == End::Start { End::End } else { End::Start }
     }
 
-    /// Moves the cursor one entry away from this end, and returns that entry's location.
+    /// Advances the cursor by one entry, moving from this end of the range towards the other, and
+    /// returns that entry's location.
     fn step(self, cursor: &mut Cursor<'_>) -> Option<Location> {
         if self == End::Start { cursor.next() } else { cursor.previous() }
     }
 }
 
 impl Range {
-    pub(super) fn new(keyspace: &Keyspace, rest: OwnedKeyRange) -> Range {
+    pub(super) fn new(keyspace: &Keyspace, key_range: OwnedKeyRange) -> Range {
         Range {
             keyspace: keyspace.clone(),
             snapshot: None,
-            rest,
+            rest: key_range,
             ranks: None,
             is_read: false,
             ready: Default::default(),
@@ -333,8 +335,8 @@ impl Range {
         let contents = self.keyspace.contents();
         let start = stretch.length();
         let read = contents.segment(place, guard).record(guard, place.offset(), |_, record| {
-            // Discard any earlier copy, because this closure and `copy` are called again after a
-            // device error.
+            // Discard anything that a previous attempt copied, because both closures here are
+            // called again after a device error.
             stretch.truncate(start);
             if self.is_expired(record.expires_at) {
                 stretch.skip(record.key);

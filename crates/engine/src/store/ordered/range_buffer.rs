@@ -81,16 +81,16 @@ impl RangeBuffer {
         BufferedEntry { start, middle, end, tag, version, expires_at: None }
     }
 
-    /// Reserves space for `records` more records of typical size.
-    pub fn reserve(&mut self, records: usize) {
-        self.entries.reserve(records);
-        self.bytes.reserve(records * USUAL_LENGTH);
+    /// Reserves space for `additional_records` more records of typical size.
+    pub fn reserve(&mut self, additional_records: usize) {
+        self.entries.reserve(additional_records);
+        self.bytes.reserve(additional_records * USUAL_LENGTH);
     }
 
-    /// Discards the bytes after `start`, which must be an earlier [length](RangeBuffer::length) of
+    /// Discards the bytes after `length`, which must be an earlier [length](RangeBuffer::length) of
     /// the buffer.
-    pub fn truncate(&mut self, start: usize) {
-        self.bytes.truncate(start);
+    pub fn truncate(&mut self, length: usize) {
+        self.bytes.truncate(length);
     }
 
     /// Returns the total size of the buffered keys and values in bytes.
@@ -159,11 +159,11 @@ impl RangeBuffer {
         std::mem::replace(entry, Ok(BufferedEntry::default())).map(|_| number)
     }
 
-    /// Returns the entry at index `number`, or an empty entry if it was unreadable or does not
+    /// Returns the entry at `index`, or an empty entry if it was unreadable or does not
     /// exist.
     #[inline]
-    pub fn entry(&self, number: usize, keyspace: KeyspaceNumber) -> EntryRef<'_> {
-        let entry = self.entries.get(number).and_then(|entry| entry.as_ref().ok());
+    pub fn entry(&self, index: usize, keyspace: KeyspaceNumber) -> EntryRef<'_> {
+        let entry = self.entries.get(index).and_then(|entry| entry.as_ref().ok());
         let BufferedEntry { start, middle, end, tag, version, expires_at } =
             entry.copied().unwrap_or_default();
         let key = &self.bytes[start..middle];

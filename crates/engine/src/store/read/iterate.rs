@@ -64,7 +64,7 @@ enum Source {
 struct Chunks {
     keyspace: Keyspace,
     prefix: Vec<u8>,
-    /// The number of keys at which a chunk stops loading more hash tables.
+    /// No further hash tables are loaded into a chunk once it holds this many keys.
     chunk_size: usize,
     /// The next hash table to load, or `None` after the last one.
     next_table: Option<TableNumber>,

@@ -65,8 +65,8 @@ pub enum WalkStep {
 
 impl LogPosition {
     /// Calls `show` for the live records of hashed keyspaces, starting at this position. Stops when
-    /// `show` breaks or after reading `most` records, including stale ones. If a record header is
-    /// corrupt, the rest of its segment is skipped.
+    /// `show` returns `Break`, or after reading `most` records, including stale ones. If a record
+    /// header is corrupt, the rest of its segment is skipped.
     ///
     /// # Errors
     /// Returns [`Error::Closed`](crate::Error::Closed) if the store is closed.
@@ -119,8 +119,8 @@ impl LogPosition {
                 }
                 let key = &bytes[key];
                 let location = segment.location(offset);
-                // Finding the entry also shows that the key is intact, because its hash matches the
-                // index.
+                // A successful lookup also shows that the key is not corrupt, because the key's
+                // hash matches the index entry for this location.
                 let Some(mark) = index.mark_at(&guard, contents.hash(key), location) else {
                     continue;
                 };

@@ -48,7 +48,7 @@ impl StoreContents {
         })
     }
 
-    /// Follows a `Deadline` record to its value.
+    /// Reads part of the value that a `Deadline` record points to.
     fn part_at(
         &self,
         (place, part): (ValuePointer, ValuePart<'_>),

@@ -16,7 +16,7 @@ use crate::store::Keyspace;
 ///
 /// The value is unaffected if its key is overwritten or removed, or if the store is closed. While
 /// it exists, the disk space of its file is not freed and no other process can open the store for
-/// writing. Short values are copied instead, so they have neither effect.
+/// writing. Short values are copied instead, so neither restriction applies to them.
 pub struct PinnedValue(Bytes);
 
 enum Bytes {

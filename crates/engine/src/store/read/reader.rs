@@ -103,8 +103,9 @@ impl Reader<'_> {
     pub const MAX_PREFETCH: usize = 16;
 
     /// Reads a key like [`read`](Reader::read), but may pass only part of the value to `take`,
-    /// along with the value's full length. A long value's checksum is verified once, and the value
-    /// is not read in full again while the store remembers that result.
+    /// along with the value's full length. A long value is read in full once to verify its
+    /// checksum. As long as the store remembers that result, later calls do not read the whole
+    /// value again.
     pub fn read_partial_value<R>(
         &self,
         key: &[u8],
@@ -190,15 +191,16 @@ impl Reader<'_> {
             )
     }
 
-    /// Returns whether the record for `key` holds its own value and is at most `bytes` long. Reads
-    /// only the start of the record.
-    pub fn has_small_inline_value(&self, key: &[u8], bytes: u64) -> bool {
+    /// Returns whether the record for `key` is at most `max_record_bytes` long and contains the
+    /// value itself, as opposed to pointing to another record. Reads only the start of the record.
+    pub fn has_small_inline_value(&self, key: &[u8], max_record_bytes: u64) -> bool {
         let contents = self.keyspace.contents();
         let mut is_short = false;
         let found = self.keyspace.state.index.find(&self.guard, contents.hash(key), key, |place| {
             let found = contents.match_key(place, key, &self.guard)?;
-            is_short = found
-                .is_some_and(|it| it.kind == crate::record::RecordKind::Set && it.length <= bytes);
+            is_short = found.is_some_and(|it| {
+                it.kind == crate::record::RecordKind::Set && it.length <= max_record_bytes
+            });
             Ok::<_, crate::Error>(found.is_some())
         });
         found.is_ok() && is_short

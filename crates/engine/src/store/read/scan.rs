@@ -245,8 +245,9 @@ impl Keyspace {
 /// Returns the record locations of the next `count` entries starting at `position`, and the
 /// position at which to resume (`None` at the end).
 ///
-/// Further entries with the same hash tag as the last one are included. Entries that writes have
-/// replaced without reading their records are also added to `displaced`.
+/// The result may exceed `count`, because entries with the same hash tag are always returned
+/// together. If a write has replaced an entry without reading its record, that entry is also added
+/// to `displaced`.
 fn locations_from(
     index: &Index,
     position: ScanPosition,

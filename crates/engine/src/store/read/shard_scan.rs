@@ -100,8 +100,9 @@ impl ShardScan {
     ) -> Result<ShardScan> {
         contents.check_open()?;
         let mut written = contents.segments.all();
-        // Skip log segments created after the cutoff. Unlike compaction output, they cannot contain
-        // records older than the segment itself.
+        // Skip log segments that were created after the cutoff, because all their records are newer
+        // than the cutoff. The same is not true of segments written by compaction, which contain
+        // copies of older records.
         written.retain(|segment| segment.role == SegmentRole::Log && segment.born < older_than);
         let written = written.iter().map(|segment| (segment.id, segment.end())).collect();
         Ok(ShardScan {
@@ -254,12 +255,13 @@ impl SegmentScan<'_> {
                 shown => shown.map(drop),
             };
         }
-        // Look up the key's current record only if compaction has just written this copy. After a
-        // snapshot is installed, nearly all old records are stale, and an extra read for each would
-        // take minutes.
+        // Look up the key's current record only if compaction has just written this copy. Doing so
+        // for every stale record could take minutes, because nearly all old records are stale after
+        // a snapshot has been installed.
         if is_new_copy {
-            // If the index still points to the original of this copy, compaction is about to update
-            // it. Read errors are ignored because they are reported at the other record's location.
+            // If the index still points to the original record, compaction is about to point it to
+            // this copy, so treat the copy as live. An error in reading the current record is
+            // ignored here, because it is reported when that record is scanned.
             let _ = self.contents.read(keyspace, record.key, |current| {
                 if current.sequence == record.sequence {
                     show(EntryRef::from_record(current));

@@ -33,25 +33,27 @@ pub struct HashedSnapshotIter {
     values: ValueMode,
     /// The key sections to visit, or `None` for all of them.
     sections: Option<Range<u16>>,
-    /// The number of keys at which a chunk stops loading more hash tables.
+    /// No further hash tables are loaded into a chunk once it holds this many keys.
     chunk_size: usize,
     /// The next hash table to load, or `None` after the last one.
     next_table: Option<TableNumber>,
     /// The record locations from the currently loaded hash tables, in log order.
     chunk: ReadQueue,
-    /// The hashes of the keys in the loaded tables that have changed since the snapshot.
+    /// The hashes of the keys that have changed since the snapshot was taken. Only keys in the
+    /// currently loaded hash tables are included.
     changed: HashSet<KeyHash>,
     /// The keys whose hashes are in `changed`, which must be looked up individually.
     changed_keys: BTreeSet<Vec<u8>>,
-    /// Whether the index entries that writes replaced without reading their records have been
-    /// checked for hash collisions yet.
+    /// Whether blind writes have been checked for hash collisions yet. A blind write replaces an
+    /// index entry without reading the record that the entry points to.
     is_verified: bool,
 }
 
 /// The result of reading one record from the current chunk.
 enum Found {
     Entry(Entry),
-    /// A key that has changed since the snapshot, or that has the same hash as one that has.
+    /// A key that has changed since the snapshot, or whose hash collides with that of a changed
+    /// key.
     Changed(Vec<u8>),
 }
 

@@ -42,8 +42,8 @@ impl Snapshot {
         Ok((locations, failed))
     }
 
-    /// Appends to `locations` the records that a hash table contained before the change numbered
-    /// `start`.
+    /// Appends to `locations` the locations of all records that a hash table referred to just
+    /// before change number `start`.
     pub(super) fn collect_table_locations(
         &self,
         former: &KeyspaceSnapshot,

@@ -95,18 +95,19 @@ struct SnapshotState {
 /// The state of one keyspace when a snapshot was taken.
 struct KeyspaceSnapshot {
     state: Arc<KeyspaceState>,
-    /// The number of keys in the snapshot, excluding those whose index entries were displaced by
-    /// colliding writes.
+    /// The number of keys in the snapshot. A key is not counted if its index entry was displaced by
+    /// a write to another key with the same hash.
     len: u64,
-    /// How many entries the index had restored after hash collisions when the snapshot was taken.
-    /// It is `None` if no entries were waiting to be checked for collisions, in which case `len` is
+    /// The index's count of entries restored after hash collisions, as of the snapshot. It is
+    /// `None` if no entries were waiting to be checked for collisions, in which case `len` is
     /// exact.
     restored: Option<u64>,
     version: IndexSnapshot,
 }
 
 enum IndexSnapshot {
-    /// The position in the hash index's history of the first change after the snapshot.
+    /// A position in the hash index's change history. It identifies the first change made after the
+    /// snapshot was taken.
     Hashed(u64),
     Ordered(RetainedVersion),
 }
@@ -122,8 +123,8 @@ impl Snapshot {
     ///
     /// # Errors
     /// Returns [`Error::Closed`] if the store is closed.
-    pub(super) fn begin(open: &Arc<Open>) -> Result<Snapshot> {
-        let contents = &open.core.contents;
+    pub(super) fn begin(store: &Arc<Open>) -> Result<Snapshot> {
+        let contents = &store.core.contents;
         contents.check_open()?;
         // Register the snapshot before reading the indexes, so that no segment they refer to can be
         // deleted.
@@ -146,8 +147,8 @@ impl Snapshot {
         let keyspaces = locked.iter().map(former).collect();
         let now = contents.segments.clock.now();
         drop(locked);
-        let open = Arc::clone(open);
-        Ok(Snapshot(Arc::new(SnapshotState { open, number, now, keyspaces })))
+        let store = Arc::clone(store);
+        Ok(Snapshot(Arc::new(SnapshotState { open: store, number, now, keyspaces })))
     }
 }
 
@@ -198,9 +199,9 @@ impl Snapshot {
         let Some(former) = self.find(keyspace)? else { return Ok(0) };
         let Some(before) = former.restored else { return Ok(former.len) };
         self.verify_displaced(former)?;
-        // Add the keys whose index entries have been restored after a hash collision. Writes do not
-        // displace entries while a snapshot exists, so all of these keys existed when this snapshot
-        // was taken.
+        // Also count the keys whose index entries were displaced by a hash collision and have since
+        // been restored. All of them belong to this snapshot, because writes do not displace
+        // entries while a snapshot exists.
         let restored = former.state.index.restored_entry_count() - before;
         self.check_still_valid().map(|()| former.len + restored)
     }
@@ -292,8 +293,8 @@ impl Snapshot {
     /// Returns the snapshot's state for `keyspace`, or `None` if the keyspace did not exist yet.
     fn find(&self, keyspace: &Keyspace) -> Result<Option<&KeyspaceSnapshot>> {
         self.check_same_store(keyspace)?;
-        // Compare identities too, because the keyspace number may have been reused since the
-        // snapshot.
+        // Also check that it is the same keyspace object, because the keyspace number may have been
+        // reused since the snapshot was taken.
         let is_it = |former: &&KeyspaceSnapshot| Arc::ptr_eq(&former.state, &keyspace.state);
         Ok(self.find_number(keyspace.number()).filter(is_it))
     }
@@ -305,8 +306,8 @@ impl Snapshot {
     }
 
     /// Returns the version that `key` has in this snapshot.
-    pub(super) fn version(&self, number: KeyspaceNumber, key: &[u8]) -> Result<Option<Sequence>> {
-        let Some(former) = self.find_number(number) else { return Ok(None) };
+    pub(super) fn version(&self, keyspace: KeyspaceNumber, key: &[u8]) -> Result<Option<Sequence>> {
+        let Some(former) = self.find_number(keyspace) else { return Ok(None) };
         self.read_former(former, key, &mut |record| record.sequence)
     }
 

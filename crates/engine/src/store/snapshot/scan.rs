@@ -29,10 +29,11 @@ const ALL: Range<u64> = 0..u64::MAX;
 #[derive(Debug)]
 pub struct SnapshotScan {
     snapshot: Snapshot,
-    /// The key sections to scan, or `None` for all of them.
+    /// The sections of the store's section index to scan, or `None` to scan all keys.
     sections: Option<Vec<Range<u16>>>,
-    /// The remaining work, as pairs of a keyspace's position in the snapshot and its unscanned hash
-    /// tables or ranks.
+    /// The parts that remain to be scanned. Each pair holds the index of a keyspace within the
+    /// snapshot and a range, which is a range of tables for a hashed keyspace or a range of ranks
+    /// for an ordered one.
     left: Vec<(usize, Range<u64>)>,
     chunk: ReadQueue,
 }
@@ -46,13 +47,13 @@ impl Snapshot {
         SnapshotScan { snapshot: self.clone(), sections: Some(sections), left, chunk }
     }
 
-    /// Starts a scan of the records whose keys may match `clues`.
-    pub fn scan_candidate_keys(&self, clues: &CandidateKeyFilter) -> SnapshotScan {
+    /// Starts a scan of the records whose keys may match `key_filter`.
+    pub fn scan_candidate_keys(&self, key_filter: &CandidateKeyFilter) -> SnapshotScan {
         let mut left = Vec::new();
         for (keyspace, former) in self.0.keyspaces.iter().enumerate() {
             // The range lookup can fail if this store has corrupt records too. In that case, scan
             // the whole keyspace.
-            match self.ranks_for(former, clues) {
+            match self.ranks_for(former, key_filter) {
                 Some(ranks) => left.extend(ranks.into_iter().map(|ranks| (keyspace, ranks))),
                 None => left.push((keyspace, ALL)),
             }
@@ -65,8 +66,8 @@ impl Snapshot {
         }
     }
 
-    /// Returns the rank ranges that may match `clues`, or `None` if the whole keyspace must be
-    /// scanned.
+    /// Returns the ranges of ranks whose keys may pass the filter `clues`, or `None` if the whole
+    /// keyspace must be scanned.
     fn ranks_for(
         &self,
         former: &KeyspaceSnapshot,
@@ -86,8 +87,9 @@ impl Snapshot {
         ranges.map(|bounds| view.rank_range(borrow_bounds(bounds), &keys).ok()).collect()
     }
 
-    /// Returns the next chunk of record locations from the tables or ranks in `left`, and advances
-    /// `left` past them.
+    /// Returns the next chunk of record locations, and advances `left` past it. `left` is the range
+    /// that remains to be read, given as table numbers for a hashed keyspace or as ranks for an
+    /// ordered one.
     fn take_chunk(
         &self,
         former: &KeyspaceSnapshot,
@@ -172,7 +174,8 @@ impl SnapshotScan {
         Ok((taken, ScanStatus::InProgress))
     }
 
-    /// Loads the next chunk and returns the number of bytes of index data that it read.
+    /// Loads the next chunk of record locations from the snapshot's index, and returns the size of
+    /// that chunk in bytes.
     fn load(&mut self, keyspace: usize, mut left: Range<u64>) -> Result<u64> {
         let mut chunk =
             self.snapshot.take_chunk(&self.snapshot.0.keyspaces[keyspace], &mut left)?;

@@ -52,18 +52,19 @@ fn operations<'a>(core: &StoreCore, overlays: &'a Overlays<'_>) -> Vec<Operation
 }
 
 impl Transaction {
-    /// Validates the transaction's reads and commits its writes. Returns `None` on success, or the
-    /// read mode for a retry after a conflict.
+    /// Validates the transaction's reads and commits its writes. Returns `None` on success, or,
+    /// after a conflict, the read mode in which to retry.
     ///
-    /// If a full disk invalidates the snapshot, the cause is stored in `disk_full`. Exclusive write
-    /// access in `turn` is released before waiting for the sync.
+    /// If a full disk invalidates the snapshot, the cause is stored in `disk_full`. If `turn` holds
+    /// the guard for exclusive write access, that guard is released before waiting for the sync.
     pub(super) fn commit(
         &self,
         core: &StoreCore,
         turn: &mut Option<ExclusiveWriteGuard<'_>>,
         disk_full: &mut Option<Error>,
     ) -> Result<Option<ReadMode>> {
-        // The closure's error may have been caused by the snapshot being invalidated.
+        // Check the snapshot even if the transaction's closure failed, because an invalidated
+        // snapshot may have been the real cause of that failure.
         if self.has_failed || self.source == ReadMode::Snapshot {
             self.snapshot.check_still_valid()?;
         }
@@ -123,8 +124,9 @@ impl Transaction {
         let appender = core.log_end.lock();
         // The store may have been closed while this thread waited.
         core.contents.check_open()?;
-        // As a last resort, skip validation and serialize the transaction at the time of its
-        // snapshot. Otherwise continuously expiring keys would starve it.
+        // As a last resort, skip validation and treat the transaction as if it had run at the time
+        // of its snapshot. Otherwise a steady stream of expiring keys could prevent it from ever
+        // committing.
         let is_exempt = self.ignores_expiry && self.is_undisturbed(&appender);
         if !is_exempt && !self.is_valid(core, overlays, &appender)?.0 {
             return Ok(Some(self.source));

@@ -31,12 +31,11 @@ pub struct TransactionEntries<I = Iter> {
 #[derive(Debug)]
 struct Merge<I> {
     snapshot: Snapshot,
-    /// The position of this iterator's entry in the list of scans that the transaction keeps for
-    /// the keyspace.
+    /// The index of this iterator's scan in the transaction's list of scans for the keyspace.
     scan: usize,
     stored: I,
-    /// Converts a new snapshot range to the type of `stored`, so that iteration can resume after
-    /// skipping removed keys.
+    /// Converts a range over the snapshot into an iterator of the same type as `stored`. This is
+    /// used to resume iteration with a new range after skipping removed keys.
     convert: fn(Range) -> I,
     /// The snapshot entries that have been read ahead from the front and from the back.
     ahead: [Option<Entry>; 2],

@@ -77,7 +77,8 @@ pub struct Transaction {
     /// attempt conflicted even though nothing was written, which only key expiry can cause.
     ignores_expiry: bool,
     /// A fingerprint of the log as of sequence number `last`. It is set only if the transaction
-    /// reads the latest data, and that data may include writes that its snapshot lacks.
+    /// reads the latest data instead of its snapshot, and the latest data may contain writes that
+    /// are not in the snapshot.
     newer_than_snapshot: Option<LogFingerprint>,
     /// The offset between the expiry clock and the wall clock when the transaction began.
     deviation: i64,
@@ -95,8 +96,8 @@ enum ReadMode {
     Snapshot,
 }
 
-/// Takes a snapshot and returns it with the in-flight writes that it is missing. If there are too
-/// many to copy, waits for them to be applied instead.
+/// Takes a snapshot and returns it together with a copy of the in-flight writes, which the snapshot
+/// does not include. If there are too many writes to copy, waits for them to be applied instead.
 fn snapshot_with_in_flight(store: &KvStore) -> Result<(Snapshot, InFlightWrites)> {
     let appender = store.core().log_end.lock();
     if appender.in_flight.len() <= MAX_IN_FLIGHT {
@@ -328,9 +329,9 @@ impl Transaction {
                 return self.conflict(ReadMode::Snapshot);
             }
             (None, None) => {
-                // The key may have had a write in flight when the transaction began and been
-                // removed since. We cannot detect that directly, so fall back to the snapshot if
-                // the log has changed at all.
+                // A write to the key may have been in flight when the transaction began, and the
+                // key may have been removed since then. We cannot detect that directly, so fall
+                // back to the snapshot if the log has changed at all.
                 let has_changed = |then| then != LogFingerprint::of(&core.log_end.lock());
                 if self.newer_than_snapshot.is_some_and(has_changed) {
                     self.switch_to_snapshot()?;

@@ -30,7 +30,8 @@ pub(super) enum OverlayWrite {
 
 #[derive(Debug)]
 struct Version {
-    /// The number of the first scan to which this write is visible.
+    /// The transaction's range scans are numbered in order. This write is visible to the scan with
+    /// this number and to all later ones.
     from_scan: usize,
     write: OverlayWrite,
 }
@@ -96,8 +97,8 @@ impl Overlay {
     }
 
     /// Returns the most recent write to `key` that was made before the given scan began.
-    pub fn get_for_scan(&self, scan: usize, key: &[u8]) -> Option<&OverlayWrite> {
-        seen_by(self.writes.get(key)?, scan)
+    pub fn get_for_scan(&self, scan_index: usize, key: &[u8]) -> Option<&OverlayWrite> {
+        seen_by(self.writes.get(key)?, scan_index)
     }
 
     /// Iterates over the most recent write to each key.
@@ -107,26 +108,29 @@ impl Overlay {
 
     /// Returns the next key with a buffered write in the scan's unread range, starting from the
     /// given end. The write may be too recent to be visible to the scan.
-    pub fn next_key(&self, scan: usize, end: End) -> Option<&[u8]> {
-        let mut unread = self.writes.range::<[u8], _>(self.scans[scan].unread_range()?.bounds());
+    pub fn next_key(&self, scan_index: usize, end: End) -> Option<&[u8]> {
+        let mut unread =
+            self.writes.range::<[u8], _>(self.scans[scan_index].unread_range()?.bounds());
         let next = if end == End::Start { unread.next() } else { unread.next_back() };
         next.map(|(key, _)| &**key)
     }
 
-    /// Returns the number of the first scan that can see the most recent write to `key`.
+    /// Returns the index of the first of the transaction's scans that can see the most recent write
+    /// to `key`.
     pub fn first_scan_after_write(&self, key: &[u8]) -> usize {
         self.writes.get(key).and_then(|versions| versions.last()).map_or(0, |last| last.from_scan)
     }
 
-    /// Returns the fully removed range that contains `key`, unless some of the recorded removals
-    /// are too recent for the scan to see.
-    pub fn empty_range_containing(&self, scan: usize, key: &[u8]) -> Option<Range<Vec<u8>>> {
-        self.gaps.range_containing(key).filter(|_| scan >= self.gaps_from)
+    /// If `key` lies in a range whose keys have all been removed, returns that range. Returns
+    /// `None` if any of the recorded removals is too recent for `scan_index` to see.
+    pub fn empty_range_containing(&self, scan_index: usize, key: &[u8]) -> Option<Range<Vec<u8>>> {
+        self.gaps.range_containing(key).filter(|_| scan_index >= self.gaps_from)
     }
 
-    /// Records a range that is empty for `from_scan` and all later scans.
-    pub fn add_empty_range(&mut self, gap: Range<Vec<u8>>, from_scan: usize) {
-        self.gaps_from = self.gaps_from.max(from_scan);
+    /// Records that the key range `gap` contains no keys, as seen by scan number
+    /// `first_scan_number` and all later scans.
+    pub fn add_empty_range(&mut self, gap: Range<Vec<u8>>, first_scan_number: usize) {
+        self.gaps_from = self.gaps_from.max(first_scan_number);
         self.gaps.add(gap);
     }
 
@@ -144,7 +148,7 @@ impl Overlay {
         number
     }
 
-    pub fn end_scan(&mut self, scan: usize) {
-        self.open_scans.remove(&scan);
+    pub fn end_scan(&mut self, scan_index: usize) {
+        self.open_scans.remove(&scan_index);
     }
 }

@@ -14,8 +14,9 @@ use crate::store::KvStore;
 use crate::store::transaction::turns::ExclusiveAccessRetry;
 
 const OPTIMISTIC_ATTEMPTS: u32 = 3;
-/// Maximum number of attempts. It is reached only through conflicts with writes that ignore
-/// exclusive access, such as those of replicated logs.
+/// Maximum number of attempts per transaction. A transaction can reach this limit only by
+/// conflicting with writes that proceed even while it has exclusive write access, such as writes
+/// from replicated logs.
 const MAX_ATTEMPTS: u32 = 10_000;
 /// Maximum number of retries after the transaction's snapshot has been invalidated. When any
 /// snapshot uses too much memory, all snapshots are invalidated, so this transaction may not be at

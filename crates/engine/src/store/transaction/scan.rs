@@ -28,7 +28,8 @@ impl TransactionScan {
         Some(&self.unread).filter(|unread| !unread.is_empty())
     }
 
-    /// Marks everything from the given end up to and including `keys` as read.
+    /// Marks part of the scanned range as read. That part extends from the range's lower or upper
+    /// end, as selected by `end`, through `keys`.
     pub fn mark_read(&mut self, end: End, keys: Range<Vec<u8>>) {
         match end {
             End::Start => self.unread.start = keys.end,
@@ -41,8 +42,8 @@ impl TransactionScan {
     }
 
     /// Returns the non-empty, disjoint ranges that must be unchanged at commit. Overlapping ranges
-    /// are merged to avoid repeated checks: when jobs are popped from a queue, for example, each
-    /// scan covers all earlier ones.
+    /// are merged so that no key is checked repeatedly. For example, when a transaction pops
+    /// several jobs from a queue, each scan covers the ranges of all earlier scans.
     pub fn merged_read_ranges(scans: &[TransactionScan]) -> Vec<KeySpan> {
         let mut parts = Vec::from_iter(scans.iter().flat_map(TransactionScan::read_parts));
         parts.sort_unstable_by(|one, other| one.start.cmp(&other.start));

@@ -29,8 +29,9 @@ use crate::error::{Error, Result};
 /// duration of the transaction's longest attempt.
 const SHORTEST_TURN: Duration = Duration::from_secs(1);
 const RUNS_IN_TURN: u32 = 3;
-/// The number of times that exclusive write access may time out, with a growing limit, before the
-/// transaction fails. At that point its closure is assumed to be waiting for a conflicting writer.
+/// Number of times that a transaction's exclusive write access may time out before the transaction
+/// fails. The time limit grows with each attempt. After this many timeouts, the transaction's
+/// closure is assumed to be waiting for a conflicting writer.
 const MAX_REVOKED_TURNS: u32 = 3;
 
 thread_local! {
@@ -103,8 +104,9 @@ impl WriteAdmission {
         run()
     }
 
-    /// Queues for exclusive write access and waits until it is granted. The time limit is based on
-    /// `longest`, the duration of the closure's longest attempt.
+    /// Queues for exclusive write access and waits until it is granted. The access is granted for a
+    /// limited time, which is derived from `longest`, the longest time that the transaction's
+    /// closure has taken so far.
     fn take(&self, longest: Duration) -> ExclusiveWriteGuard<'_> {
         let mut queue = self.queue();
         let number = queue.first + queue.limits.len() as u64;
@@ -162,13 +164,13 @@ impl Drop for ExclusiveWriteGuard<'_> {
     }
 }
 
-/// The retry state of a closure that may need exclusive write access. Its longest attempt
-/// determines the time limit of that access.
+/// The retry state of a closure that may need exclusive write access. How long the closure may hold
+/// that access depends on the duration of its longest attempt so far.
 pub struct ExclusiveAccessRetry<'a> {
     turns: &'a WriteAdmission,
     clock: &'a dyn Disk,
-    /// The exclusive write access currently held, if any. The owner releases it once it has locked
-    /// the appender for its write.
+    /// The guard for exclusive write access, if it is currently held. The caller releases the guard
+    /// after locking the appender to perform the write.
     pub turn: Option<ExclusiveWriteGuard<'a>>,
     revoked_turns: u32,
     /// The start time of the current attempt, if it is being timed.
@@ -177,9 +179,9 @@ pub struct ExclusiveAccessRetry<'a> {
 }
 
 impl<'a> ExclusiveAccessRetry<'a> {
-    pub fn new(turns: &'a WriteAdmission, clock: &'a dyn Disk) -> ExclusiveAccessRetry<'a> {
+    pub fn new(admission: &'a WriteAdmission, clock: &'a dyn Disk) -> ExclusiveAccessRetry<'a> {
         ExclusiveAccessRetry {
-            turns,
+            turns: admission,
             clock,
             turn: None,
             revoked_turns: 0,

@@ -1,4 +1,4 @@
-//! Records and checks the types of a keyspace.
+//! Persists the key and value types of a keyspace, and checks that they match the requested types.
 
 use crate::error::{Error, Result};
 use crate::keyspaces::types::KeyspaceTypes;

@@ -27,16 +27,17 @@ use crate::store::changes::meter::{MeterReporter, Replacement};
 use crate::store::contents::StoreContents;
 use crate::store::write::superseded::{find_colliding_tags, find_superseded_changes};
 
-/// How many changes ahead to prefetch leaves. In a large batch, the leaves loaded by the earlier
-/// lookup have already been evicted from the CPU cache.
+/// While one change is applied, the leaf for the change this many positions ahead is prefetched.
+/// This is needed in a large batch, where the leaves loaded by the earlier lookup have already been
+/// evicted from the CPU cache.
 const PREFETCH_DISTANCE: usize = 4;
 
 impl StoreContents {
     /// Applies changes to the index once their records are as durable as required.
     ///
     /// # Errors
-    /// Returns [`Error::OutcomeUnknown`] and fences the store against further writes, because the
-    /// log then contains records that are missing from the index.
+    /// Returns [`Error::OutcomeUnknown`] if the changes cannot be applied. The store is then fenced
+    /// against further writes, because the log contains records that are missing from the index.
     pub fn apply<'a>(
         &self,
         changes: impl Iterator<Item = (&'a [u8], Change)> + Clone,
@@ -241,16 +242,16 @@ impl StoreContents {
             && !self.metering.is_enabled()
             && let Some((segment, old)) =
                 blind::find_blind_write_target(&self.segments, keyspace, (change.hash, key), guard)
-            // Replace the old record without reading it only if it has already been applied. After
-            // a restart, the index may point to records of the very entries that are being
-            // reapplied.
+            // The old record may be replaced without being read, but only if its log entry has been
+            // fully applied. After a restart, the index may already point to records from the
+            // entries that are being reapplied.
             && old.offset() < segment.applied_offset()
         {
             return Ok(Replaced::Unread(old));
         }
         let old = match change.old {
-            // The earlier lookup is still valid. While the thread is pinned, a location that is
-            // still in the index must belong to the same key.
+            // The earlier lookup is still valid. A location cannot be reused while this thread
+            // holds an epoch pin, so if it is still in the index, it belongs to the same key.
             Some((old, length)) if index.contains(change.hash, old) => Some((old, length)),
             _ => {
                 let found = self.find(guard, keyspace, change.hash, key)?;
@@ -284,8 +285,8 @@ impl StoreContents {
 /// lookup. Returns `false` if that location is unknown or the record has moved.
 fn replace_known(batch: &mut Batch<'_>, key: &[u8], change: &Change) -> bool {
     match change.old {
-        // While the thread is pinned, a location that is still in the index must belong to the same
-        // key.
+        // A location cannot be reused while this thread holds an epoch pin, so if it is still in
+        // the index, it belongs to the same key.
         Some((old, _)) if old != change.location => match change.kind {
             RecordKind::Remove => batch.remove_record(key, old),
             _ => batch.replace_record(key, old, change.target()),
@@ -332,7 +333,7 @@ impl LockedIndex<'_> {
     }
 }
 
-/// What a change replaces in the index.
+/// Describes which existing record, if any, a change replaces when it is applied to the index.
 #[derive(Clone, Copy)]
 enum Replaced {
     /// The change never becomes visible, because a later change in the batch overrides it or the
@@ -342,8 +343,8 @@ enum Replaced {
     Itself,
     /// The location and length of the key's current record, if it has one.
     Record(Option<(Location, u64)>),
-    /// A record that probably belongs to the key but has not been read. It is counted as stale once
-    /// that is verified.
+    /// A record that probably belongs to the key but has not been read. It is counted as stale only
+    /// after a later read has confirmed that it belongs to the key.
     Unread(Location),
 }
 

@@ -13,9 +13,8 @@ use crate::store::{Keyspace, KvStore};
 /// A group of operations that are written atomically: after a crash, either all of them have taken
 /// effect or none has.
 ///
-/// If a batch contains several operations on the same key, the last one wins. The records before
-/// the last one are limited to about 128 MiB in total, while the last value may have the maximum
-/// length.
+/// If a batch contains several operations on the same key, the last one wins. A batch is limited to
+/// about 128 MiB, not counting its last record, whose value may be up to the maximum value length.
 ///
 /// ```text
 ///  bytes:      key value key value key …      one allocation for all, kept by `clear`
@@ -23,16 +22,16 @@ use crate::store::{Keyspace, KvStore};
 /// ```
 #[derive(Clone, Debug, Default)]
 pub struct WriteBatch {
-    /// The keyspace for subsequent operations. `None` means the keyspace that the batch is
-    /// eventually written through.
+    /// The keyspace for subsequent operations. If this is `None`, they apply to whichever keyspace
+    /// is later used to write the batch.
     keyspace: Option<KeyspaceNumber>,
     /// The store that the batch's keyspaces belong to, if known.
     store: Option<OpenStoreId>,
     bytes: Vec<u8>,
     operations: Vec<StoredOperation>,
     requirements: Vec<Requirement>,
-    /// The end offset of the last key and value that `replace` relocated. Bytes after this offset
-    /// are in operation order.
+    /// The end offset in `bytes` of the key and value that `replace` most recently relocated.
+    /// Beyond this offset, keys and values are stored in the same order as their operations.
     moved_end: usize,
     /// The caller's declaration of whether the batch grows or shrinks the store.
     claim: Option<SpaceClaim>,
@@ -53,8 +52,9 @@ impl OpenStoreId {
     }
 }
 
-/// A keyspace for [`WriteBatch::in_keyspace`]: a [`Keyspace`], a [`KvStore`] for its default
-/// keyspace, or the number of a keyspace in any store.
+/// Identifies the keyspace for [`WriteBatch::in_keyspace`]. It can be created from a [`Keyspace`],
+/// from a [`KvStore`] (meaning its default keyspace), or from a keyspace number, which is not tied
+/// to a particular store.
 #[derive(Clone, Copy, Debug)]
 pub struct BatchKeyspace {
     number: KeyspaceNumber,
@@ -194,11 +194,11 @@ impl WriteBatch {
         self
     }
 
-    /// Replaces the effect of the operation at index `number`.
+    /// Replaces the effect of the operation at `index`.
     ///
     /// # Panics
-    /// Panics if `number` is out of bounds.
-    pub fn replace(&mut self, number: usize, effect: WriteEffect<'_>) {
+    /// Panics if `index` is out of bounds.
+    pub fn replace(&mut self, index: usize, effect: WriteEffect<'_>) {
         /// Maximum spare capacity, in bytes, that a relocated value is given for future growth.
         const SPARE: usize = 512;
         let (value, effect) = match effect {
@@ -207,8 +207,8 @@ impl WriteBatch {
             }
             WriteEffect::Remove => (&[][..], StoredEffect::Remove),
         };
-        let is_last = number + 1 == self.operations.len();
-        let stored = &mut self.operations[number];
+        let is_last = index + 1 == self.operations.len();
+        let stored = &mut self.operations[index];
         let end = self.bytes.len();
         let value_start = stored.start + stored.key_length;
         stored.effect = effect;
@@ -263,14 +263,14 @@ impl WriteBatch {
         self.claim = None;
     }
 
-    /// Returns the operation at index `number`, assuming that the batch is written through the
+    /// Returns the operation at `index`, assuming that the batch is written through the
     /// default keyspace.
     ///
     /// # Panics
-    /// Panics if `number` is out of bounds.
+    /// Panics if `index` is out of bounds.
     #[inline]
-    pub fn operation(&self, number: usize) -> Operation<'_> {
-        self.operation_in(KeyspaceNumber::DEFAULT, number)
+    pub fn operation(&self, index: usize) -> Operation<'_> {
+        self.operation_in(KeyspaceNumber::DEFAULT, index)
     }
 
     #[inline]
@@ -293,17 +293,18 @@ impl WriteBatch {
     }
 
     /// Iterates over the operations in order, assigning those without an explicit keyspace to
-    /// `home`.
+    /// `default_keyspace`.
     pub(crate) fn operations_with_default_keyspace(
         &self,
-        home: KeyspaceNumber,
+        default_keyspace: KeyspaceNumber,
     ) -> impl ExactSizeIterator<Item = Operation<'_>> + Clone {
-        (0..self.len()).map(move |number| self.operation_in(home, number))
+        (0..self.len()).map(move |number| self.operation_in(default_keyspace, number))
     }
 
-    /// Returns the batch's preconditions, assigning those without an explicit keyspace to `home`.
-    pub(crate) fn requirements(&self, home: KeyspaceNumber) -> Requirements<'_> {
-        Requirements { home, all: &self.requirements }
+    /// Returns the batch's preconditions, assigning those without an explicit keyspace to
+    /// `default_keyspace`.
+    pub(crate) fn requirements(&self, default_keyspace: KeyspaceNumber) -> Requirements<'_> {
+        Requirements { home: default_keyspace, all: &self.requirements }
     }
 
     /// Returns whether the batch has neither operations nor preconditions.

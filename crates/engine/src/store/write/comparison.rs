@@ -17,8 +17,8 @@ use crate::store::write::BatchWriter;
 use crate::store::write::conditional::Expected;
 use crate::store::write::newest::{CurrentValue, LatestState};
 
-/// Maximum number of comparisons made outside the lock. If the value changes after each of them, it
-/// is finally compared with the lock held.
+/// Maximum number of attempts to compare a value without holding the lock. If a concurrent write
+/// invalidates every attempt, the comparison is made with the lock held.
 const ATTEMPTS: u32 = 3;
 
 /// The cached result of comparing a key's value with the expected value outside the lock.

@@ -208,11 +208,11 @@ impl Keyspace {
     /// time and tag are preserved.
     ///
     /// `change` runs at least once, and runs again whenever another thread writes the key
-    /// concurrently. It runs without a lock, so it may be slow. Like a
+    /// concurrently. No lock is held while it runs, so it is allowed to be slow. Like a
     /// [transaction](crate::KvStore::transaction), it may read the store but must not write to it
-    /// directly, and other writers are made to wait after several failed attempts. The value passed
-    /// to `change` may not be durable yet, but the result of `update` is as durable as any other
-    /// write.
+    /// directly. After several failed attempts, other writers are made to wait so that the update
+    /// can finish. The value passed to `change` may not be durable yet, but the result of `update`
+    /// is as durable as any other write.
     ///
     /// ```
     /// # let directory = tempfile::tempdir().unwrap();
@@ -329,8 +329,8 @@ impl Keyspace {
         }
     }
 
-    /// Returns the expiry time, on the store's expiry clock, of a value that is written now to
-    /// replace `current`.
+    /// Computes the expiry time for a value that is about to replace `current`. The result is a
+    /// timestamp on the store's expiry clock.
     fn expiry_time_for(
         &self,
         lifetime: Lifetime,

@@ -74,9 +74,9 @@ impl ReusedValues {
         self.0.is_empty()
     }
 
-    /// Returns the existing value that the operation at index `number` reuses, if any.
-    pub fn get(&self, number: usize) -> Option<&ValueHoldGuard> {
-        let found = self.0.binary_search_by_key(&number, |(number, _)| *number);
+    /// Returns the existing value that the operation at index `operation_index` reuses, if any.
+    pub fn get(&self, operation_index: usize) -> Option<&ValueHoldGuard> {
+        let found = self.0.binary_search_by_key(&operation_index, |(index, _)| *index);
         found.ok().map(|found| &self.0[found].1)
     }
 
@@ -103,8 +103,8 @@ pub struct PendingLogOperation<'a> {
 }
 
 impl<'a> PendingLogOperation<'a> {
-    /// Creates a draft of `operation`. If `value` is given, the record will point to that existing
-    /// value instead of repeating it.
+    /// Prepares `operation` for being written to the log. If `value` is given, the new record will
+    /// point to that stored value instead of containing a copy.
     pub fn new(
         operation: Operation<'a>,
         value: Option<&ValueHoldGuard>,
@@ -146,8 +146,8 @@ impl Appendable for PendingLogOperation<'_> {
 }
 
 impl BatchWriter {
-    /// Finds the existing values that a replicated log entry can point to instead of rewriting, and
-    /// prevents compaction from moving them.
+    /// Finds the values in `operations` that are already stored, so that a replicated log entry can
+    /// point to them instead of writing them again. Prevents compaction from moving those values.
     pub fn hold_reusable_values<'o>(
         &self,
         operations: impl Iterator<Item = Operation<'o>>,
@@ -161,8 +161,8 @@ impl BatchWriter {
             let hash = self.contents.hash(operation.key);
             let keyspace = self.contents.keyspace(operation.keyspace, &guard).ok()?;
             let wanted = (keyspace, hash, operation.key);
-            // Rewriting the value is cheaper than reading the old one from disk, which is rarely
-            // identical anyway.
+            // Do not try to reuse the old value if it would have to be read from disk. Writing the
+            // new value is cheaper than that read, and the two values are rarely identical anyway.
             if self.contents.segments.memory.is_exceeded()
                 && previous::lookup_requires_disk_read(&self.contents, &guard, wanted)
             {
@@ -175,9 +175,9 @@ impl BatchWriter {
         operations.enumerate().filter_map(held).collect()
     }
 
-    /// Prevents compaction from moving a key's current value, if the operation sets the same value
-    /// with a different expiry time. `found` is the key's index entry, and the caller must have
-    /// stayed pinned since reading it.
+    /// If the operation only changes a key's expiry time and sets the same value again, returns a
+    /// guard that prevents compaction from moving the current value. `found` is the key's index
+    /// entry. The caller must have held its epoch guard ever since it read that entry.
     pub fn hold_value_if_reusable(
         &self,
         guard: &Guard,
@@ -192,8 +192,8 @@ impl BatchWriter {
         let segment = self.contents.segment(location, guard);
         let known = segment.match_key(guard, location.offset(), operation.key).ok()??;
         if known.expires_at == expires_at {
-            // A write that changes nothing may be intended to replace a corrupt record, so write it
-            // in full.
+            // The deadline is unchanged. A write that changes nothing may be intended to replace a
+            // corrupt record, so write a full record that includes the value.
             return None;
         }
         let (owner, place) = if known.kind == RecordKind::Deadline {
@@ -207,8 +207,8 @@ impl BatchWriter {
             (segment, place)
         };
         // If the value is in an old segment, write it again instead of pointing to it. Every
-        // replicated log entry that points to a value pins its segment until the entry is purged,
-        // so repeated expiry changes could block compaction forever.
+        // replicated log entry that points to a value pins the value's segment until the entry is
+        // purged, so repeated expiry changes could block compaction forever.
         if self.replicas.is_in_use() && !owner.has_retained_log_entries() {
             return None;
         }
@@ -219,8 +219,8 @@ impl BatchWriter {
         if !is_synced_before || !owner.has_value(guard, place.offset, value) {
             return None;
         }
-        // Check under the index lock that the record is still at this location. If it is,
-        // compaction has not moved the value yet and will see that it must stay in place.
+        // Check under the index lock that the record is still at this location. If so, compaction
+        // has not moved the value yet, and it will see the hold acquired here and keep the segment.
         let index = self.contents.keyspace(operation.keyspace, guard).ok()?.index.lock();
         index
             .contains(hash, operation.key, location)
@@ -295,8 +295,9 @@ impl StoreContents {
         segment.record(guard, offset, |_, record| ValuePointer::of(record)).ok()?
     }
 
-    /// Counts the value that the record at `location` points to as stale. The record must have left
-    /// the index, and no other record may point to the value.
+    /// Follows the record at `location` to its separately stored value, and counts that value as
+    /// stale. The record must already have been removed from the index, and no other record may
+    /// point to the value.
     pub fn mark_value_stale(&self, guard: &Guard, location: Location) {
         let place = self.value_pointer(guard, location);
         if let Some(place) = place
@@ -355,8 +356,9 @@ impl StoreContents {
         self.all_locations().filter_map(referred).collect()
     }
 
-    /// Returns the live `Deadline` record that points to the unindexed value at `location`, or
-    /// `None` if the value is no longer needed.
+    /// Returns the live `Deadline` record that refers to the value at `location`, which is not
+    /// itself in the index. Returns `None` if there is no such record, in which case the value is
+    /// no longer needed.
     ///
     /// # Errors
     /// Fails if the key's current record cannot be read.
@@ -571,8 +573,8 @@ mod tests {
         let store = store_with_film(&disk);
         let log = store.create_replica(ShardId(1)).unwrap();
         let id = |index| EntryId { term: Term(1), index: EntryIndex(index) };
-        // Write the value through the replicated log first, because entries point only to values in
-        // segments that still hold entries.
+        // Write the value through the replicated log first. A log entry can point to an existing
+        // value only if that value is in a segment that still contains log entries.
         let mut batch = WriteBatch::new();
         batch.set("film", film());
         log.append(&[NewEntry { id: id(0), payload: Payload::Effects(&batch) }]).unwrap();

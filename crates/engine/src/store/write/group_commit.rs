@@ -50,7 +50,7 @@ enum Next {
     Waiting(Arc<CommitWaiters>),
     /// The background commit thread takes over.
     Committer,
-    /// The current leader also commits the next group.
+    /// The thread that led the current group commit also commits the next group.
     Continue,
 }
 
@@ -163,8 +163,9 @@ impl Committer {
         self.syncer.run_post_write_maintenance();
     }
 
-    /// Commits pending batches as the leader. A waiting writer commits only the group that contains
-    /// its own batch and then hands over. Other threads continue until nothing is pending.
+    /// Commits pending batches as the leader of the group commit. If the caller is a writer that is
+    /// waiting for its own batch, it commits only the group containing that batch, and then passes
+    /// the leader role on. Any other caller continues until no batches are pending.
     pub fn commit_as_leader(&self, leader: CommitLeader) {
         let _guard = PanicGuard::new(self);
         loop {
@@ -252,11 +253,12 @@ impl Committer {
         }
     }
 
-    /// Records that a group has been applied to the index, after which compaction may move its
-    /// records.
+    /// Records that a group of batches has been applied to the index, after which compaction may
+    /// move its records.
     ///
-    /// The caller must hold the appender lock, so that the records stop being tracked as in flight
-    /// at the same time, and so that a checkpoint sees the group in either all segments or none.
+    /// The caller must hold the appender lock. This makes the update atomic with removing the
+    /// records from the in-flight writes. It also ensures that a checkpoint sees the group as
+    /// applied either in all of its segments or in none.
     fn mark_applied(&self, group: &[UnsyncedBatch]) {
         let guard = pin();
         for pending in group {

@@ -6,8 +6,8 @@ use crate::log::{Operation, WriteEffect};
 use crate::reclaim::pin;
 use crate::store::contents::{StoreContents, retry_if_file_missing};
 
-/// If an index has capacity for this many keys beyond the size of a batch, the exact capacity check
-/// is skipped. The margin far exceeds the number of keys that can be in flight.
+/// The exact capacity check is skipped if an index has room for all the keys in a batch plus this
+/// many more. This margin far exceeds the number of keys that can be in flight.
 const AMPLE: u64 = 1 << 26;
 
 impl StoreContents {

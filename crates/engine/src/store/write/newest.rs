@@ -42,7 +42,8 @@ pub struct CurrentValue {
 
 /// Whether a conditional write proceeds, as decided from the latest state of its keys.
 pub enum WriteDecision<W, D> {
-    /// The write proceeds. Holds the operations to write or, once they are written, the result.
+    /// The write proceeds. The field initially holds the operations to write, and holds the result
+    /// once they have been written.
     Write(W),
     /// Nothing is written, and the contained value is returned to the caller.
     Decline(D),
@@ -125,8 +126,8 @@ impl<'a> LatestState<'a> {
 
 impl BatchWriter {
     /// Calls `decide` with the latest state of the store and writes the operations that it returns.
-    /// They are applied, and as durable as the options require, when this returns. `decide` may be
-    /// called again if an attempt wrote nothing.
+    /// By the time this method returns, the operations have been applied and are as durable as the
+    /// store's options require. `decide` may be called again if an attempt wrote nothing.
     ///
     /// # Errors
     /// Fails like [`Keyspace::write`](crate::Keyspace::write), or with any error from `decide`.
@@ -137,24 +138,24 @@ impl BatchWriter {
         self.write_conditionally_exclusive(&mut None, decide)
     }
 
-    /// Writes like [`write_conditionally`](BatchWriter::write_conditionally), for a caller that may
-    /// have blocked all other writers. `turn` holds that exclusive access, which is released if the
-    /// write proceeds.
+    /// Like [`write_conditionally`](BatchWriter::write_conditionally), but for a caller that may
+    /// have exclusive write access. In that case, `exclusive_guard` holds the guard that blocks all
+    /// other writers. The guard is released if the write proceeds.
     pub fn write_conditionally_exclusive<'o, W: AsRef<[Operation<'o>]>, D>(
         &self,
-        turn: &mut Option<ExclusiveWriteGuard<'_>>,
+        exclusive_guard: &mut Option<ExclusiveWriteGuard<'_>>,
         decide: impl Fn(&LatestState<'_>) -> Result<WriteDecision<W, D>>,
     ) -> Result<WriteDecision<Sequence, D>> {
-        if turn.is_none() {
+        if exclusive_guard.is_none() {
             self.turns.wait_for_admission()?;
         }
         let claim = Cell::new(SpaceClaim::Growth);
-        let turn = Cell::from_mut(turn);
+        let exclusive_guard = Cell::from_mut(exclusive_guard);
         let decide = |newest: &LatestState<'_>| -> Result<WriteDecision<W, D>> {
             let decision = decide(newest)?;
             if let WriteDecision::Write(operations) = &decision {
                 claim.set(space_claim_for_batch(operations.as_ref()));
-                turn.set(None);
+                exclusive_guard.set(None);
             }
             Ok(decision)
         };
@@ -163,8 +164,8 @@ impl BatchWriter {
             .retry_if_disk_full(|| claim.get(), || self.try_write_conditionally(&decide))?;
         if matches!(decided, WriteDecision::Write(_)) {
             // Apply backpressure after the write rather than before it. Removals are exempt from
-            // backpressure, and whether this write is a removal is only known once it has been
-            // decided.
+            // backpressure, and whether this write is a removal is not known until `decide` has
+            // run.
             self.compactor.wait_for_write_credit(|| claim.get());
         }
         Ok(decided)

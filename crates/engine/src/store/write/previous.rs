@@ -52,8 +52,9 @@ pub fn find_record_for_blind_write<'g>(
     (keyspace, hash, key): LookupKey<'_>,
 ) -> Option<(&'g Segment, Location)> {
     let segments = &*contents.segments;
-    // If the store has corrupt records, always read the old record. The check before a replicated
-    // entry is proposed then detects any error that applying the entry would hit.
+    // If the store has corrupt records, always read the old record. That way, any error that would
+    // occur when applying a replicated entry is already detected when the entry is checked, before
+    // it is proposed.
     let may_fail_to_apply = || replicas.is_in_use() && contents.hides_keys.load(Ordering::Acquire);
     let is_allowed = segments.memory.is_exceeded()
         && !contents.keyspaces.backlog.is_full(segments)
@@ -101,8 +102,9 @@ pub fn find(
     Ok(PreviousRecord { hash, record, way: PathHint::UNKNOWN, is_blind: false })
 }
 
-/// Looks up as many as [`LOOKUP_BATCH_SIZE`](crate::ordered::LOOKUP_BATCH_SIZE) keys and appends
-/// the results to `found`. Only the keys in the first ordered keyspace are searched as a batch.
+/// Looks up at most [`LOOKUP_BATCH_SIZE`](crate::ordered::LOOKUP_BATCH_SIZE) keys and appends the
+/// results to `found`. A batched search is used only for the first ordered keyspace that occurs in
+/// `keys`. All other keys are looked up individually.
 pub fn find_previous_records(
     contents: &StoreContents,
     guard: &Guard,

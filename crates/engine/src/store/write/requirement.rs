@@ -17,7 +17,8 @@ use crate::store::write::newest::{CurrentValue, LatestState};
 /// A condition on one key.
 #[derive(Clone, Debug)]
 pub struct Requirement {
-    /// The key's keyspace, or `None` for the keyspace that the batch is written through.
+    /// The keyspace that contains the key. `None` means the keyspace whose handle is used to write
+    /// the batch.
     keyspace: Option<KeyspaceNumber>,
     key: Box<[u8]>,
     expected: OwnedExpected,
@@ -178,8 +179,9 @@ impl BatchWriter {
     /// are read.
     ///
     /// # Errors
-    /// Returns [`Error::Mismatch`] if a condition fails without depending on in-flight writes.
-    /// Reading the keys can fail with [`Error::Closed`], [`Error::Corrupt`] or [`Error::Io`].
+    /// Returns [`Error::Mismatch`] if a condition is not met and that result does not depend on any
+    /// in-flight write. Reading the keys can fail with [`Error::Closed`], [`Error::Corrupt`] or
+    /// [`Error::Io`].
     pub fn check_requirements(
         &self,
         requirements: Requirements<'_>,
@@ -195,7 +197,8 @@ impl BatchWriter {
         let mut comparisons = Comparisons::default();
         loop {
             let appender = self.log_end.lock();
-            // Check under the appender lock, because nothing is committed once the store is closed.
+            // Check that the store is open while holding the appender lock, because nothing is
+            // committed once the store is closed.
             self.contents.check_open()?;
             let newest = LatestState::new(&self.contents, &appender);
             let find = || newest.first_obstacle(requirements, &comparisons);
@@ -213,8 +216,8 @@ impl BatchWriter {
                     self.mismatch(requirements.key(number), current)?
                 }
                 Obstacle::Unknown { numbers } => {
-                    // Compare all long values before retrying, because every retry looks up all
-                    // keys with the lock held.
+                    // Compare all long values now, so that a single retry suffices. Retries are
+                    // expensive, because each one looks up all keys while holding the lock.
                     for number in numbers {
                         let expected = requirements.all[number].expected();
                         comparisons.get_mut(number).compare(

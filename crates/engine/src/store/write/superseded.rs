@@ -33,8 +33,9 @@ pub fn find_superseded_changes<'a>(
     superseded
 }
 
-/// Returns the sorted hash tags that are shared by several keys in a batch. The result is empty
-/// unless some change skips reading the record that it replaces.
+/// Returns the hash tags that are shared by several keys in a batch, in sorted order. Collisions
+/// matter only for blind writes, which do not read the record that they replace, so the result is
+/// empty if the batch has none.
 pub fn find_colliding_tags(
     changes: impl Iterator<Item = Change> + Clone,
     superseded: &[bool],

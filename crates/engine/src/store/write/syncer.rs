@@ -110,9 +110,9 @@ impl Syncer {
         self.contents.segments.seal(&mine)
     }
 
-    /// Seals full segments and runs a due periodic sync, if there are no background threads to do
-    /// so. An error does not fail the preceding write; it fences the store, which the next write
-    /// reports.
+    /// Seals full segments and performs the periodic sync if it is due, unless background threads
+    /// take care of this. An error here does not fail the write that has just finished. Instead,
+    /// the store stops accepting writes, and the next write reports the error.
     pub fn run_post_write_maintenance(&self) {
         if self.options.maintenance == Maintenance::Background {
             return;
@@ -126,7 +126,8 @@ impl Syncer {
         if let Durability::Interval(interval) = self.options.durability
             && self.interval_passed(interval, self.options.disk.monotonic())
         {
-            // A failed sync fences the store, so the next write reports the error.
+            // The error can be ignored here. After a failed sync, the store rejects all writes, so
+            // the next write reports it.
             let _ = self.sync();
         }
     }

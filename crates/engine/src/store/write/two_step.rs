@@ -30,8 +30,8 @@ use crate::store::write::deadline::ReusedValues;
 pub struct AppendedBatch {
     changes: Vec<Change>,
     last: Sequence,
-    /// The segment removal counter at the time the keys were looked up, used to detect stale
-    /// locations.
+    /// The number of segment removals that had occurred when the keys were looked up. If it has
+    /// changed since, the locations that were found may be stale.
     retirements: u64,
     /// Guards that keep the existing values referenced by this batch from being moved. If the batch
     /// is never applied, the guards are leaked on purpose, because recovery will still need those

@@ -157,9 +157,13 @@ pub struct WorkloadHistory {
 
 impl WorkloadHistory {
     /// Computes the expected results of running `steps`, starting at time `now`, on a store that
-    /// contains `start`.
-    pub fn new(start: Contents, steps: Vec<WorkloadStep>, mut now: UnixMillis) -> WorkloadHistory {
-        let mut contents = start;
+    /// contains `initial_contents`.
+    pub fn new(
+        initial_contents: Contents,
+        steps: Vec<WorkloadStep>,
+        mut now: UnixMillis,
+    ) -> WorkloadHistory {
+        let mut contents = initial_contents;
         let mut after = vec![contents.clone()];
         for step in &steps {
             step.apply(&mut contents, now);

@@ -17,7 +17,7 @@ pub fn padded_value(name: &str, length: usize) -> Bytes {
     bytes
 }
 
-/// A builder for a sequence of workload steps that gives every written value unique contents.
+/// A builder for a sequence of workload steps. Every value that the steps write is unique.
 #[derive(Default)]
 pub struct WorkloadBuilder {
     steps: Vec<WorkloadStep>,
@@ -41,43 +41,43 @@ impl WorkloadBuilder {
         self
     }
 
-    /// Sets key `number` to a new value of `length` bytes.
-    pub fn set(&mut self, number: usize, length: usize) -> &mut WorkloadBuilder {
-        let value = self.next_value(length);
-        self.add_step(WorkloadStep::Set(numbered_key(number), value))
+    /// Sets key `key_number` to a new value of `value_length` bytes.
+    pub fn set(&mut self, key_number: usize, value_length: usize) -> &mut WorkloadBuilder {
+        let value = self.next_value(value_length);
+        self.add_step(WorkloadStep::Set(numbered_key(key_number), value))
     }
 
-    /// Sets key `number` to a new value that expires after `millis` milliseconds.
+    /// Sets key `key_number` to a new value that expires after `ttl_millis` milliseconds.
     pub fn set_with_ttl(
         &mut self,
-        number: usize,
-        length: usize,
-        millis: u64,
+        key_number: usize,
+        value_length: usize,
+        ttl_millis: u64,
     ) -> &mut WorkloadBuilder {
-        let value = self.next_value(length);
+        let value = self.next_value(value_length);
         self.add_step(WorkloadStep::SetExpiring(
-            numbered_key(number),
+            numbered_key(key_number),
             value,
-            Duration::from_millis(millis),
+            Duration::from_millis(ttl_millis),
         ))
     }
 
-    /// Makes key `number` expire in `millis` milliseconds.
-    pub fn expire(&mut self, number: usize, millis: u64) -> &mut WorkloadBuilder {
+    /// Makes key `key_number` expire in `millis` milliseconds.
+    pub fn expire(&mut self, key_number: usize, millis: u64) -> &mut WorkloadBuilder {
         self.add_step(WorkloadStep::Expire(
-            numbered_key(number),
+            numbered_key(key_number),
             Some(Duration::from_millis(millis)),
         ))
     }
 
-    /// Removes the expiry deadline of key `number`.
-    pub fn persist(&mut self, number: usize) -> &mut WorkloadBuilder {
-        self.add_step(WorkloadStep::Expire(numbered_key(number), None))
+    /// Removes the expiry deadline of key `key_number`.
+    pub fn persist(&mut self, key_number: usize) -> &mut WorkloadBuilder {
+        self.add_step(WorkloadStep::Expire(numbered_key(key_number), None))
     }
 
-    /// Removes key `number`.
-    pub fn remove(&mut self, number: usize) -> &mut WorkloadBuilder {
-        self.add_step(WorkloadStep::Remove(numbered_key(number)))
+    /// Removes key `key_number`.
+    pub fn remove(&mut self, key_number: usize) -> &mut WorkloadBuilder {
+        self.add_step(WorkloadStep::Remove(numbered_key(key_number)))
     }
 
     /// Atomically sets the keys in `set` to new values of `length` bytes and removes the keys in
@@ -96,16 +96,24 @@ impl WorkloadBuilder {
         self.add_step(WorkloadStep::Batch(operations))
     }
 
-    /// Sets key `number` if it has no value.
-    pub fn set_if_absent(&mut self, number: usize, length: usize) -> &mut WorkloadBuilder {
-        let value = self.next_value(length);
-        self.add_step(WorkloadStep::SetIfAbsent(numbered_key(number), value))
+    /// Sets key `key_number` if it has no value.
+    pub fn set_if_absent(
+        &mut self,
+        key_number: usize,
+        value_length: usize,
+    ) -> &mut WorkloadBuilder {
+        let value = self.next_value(value_length);
+        self.add_step(WorkloadStep::SetIfAbsent(numbered_key(key_number), value))
     }
 
-    /// Sets key `number` if it has a value.
-    pub fn set_if_present(&mut self, number: usize, length: usize) -> &mut WorkloadBuilder {
-        let value = self.next_value(length);
-        self.add_step(WorkloadStep::SetIfPresent(numbered_key(number), value))
+    /// Sets key `key_number` if it has a value.
+    pub fn set_if_present(
+        &mut self,
+        key_number: usize,
+        value_length: usize,
+    ) -> &mut WorkloadBuilder {
+        let value = self.next_value(value_length);
+        self.add_step(WorkloadStep::SetIfPresent(numbered_key(key_number), value))
     }
 
     /// Advances the simulated clock by `millis` milliseconds.
@@ -263,12 +271,12 @@ pub fn collision_workload() -> Vec<WorkloadStep> {
     script.finish()
 }
 
-/// Returns a random mix of `steps` operations of all kinds, determined by `seed`.
-pub fn random_workload(steps: usize, seed: u64) -> Vec<WorkloadStep> {
+/// Returns a random mix of `step_count` operations of all kinds, determined by `seed`.
+pub fn random_workload(step_count: usize, seed: u64) -> Vec<WorkloadStep> {
     let mut script = WorkloadBuilder::new();
     let mut random = fastrand::Rng::with_seed(seed);
     let mut below = |end: usize| random.usize(..end);
-    for _ in 0..steps {
+    for _ in 0..step_count {
         let number = below(12);
         let length = [3, 40, 200, 900][below(4)];
         match below(27) {

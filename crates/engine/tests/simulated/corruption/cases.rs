@@ -121,8 +121,9 @@ fn swapped_blocks() {
     }
 }
 
-/// Returns the range affected by corrupting a block: the block itself in a segment, or the entire
-/// file if it is validated as a whole.
+/// Returns the byte range that is affected when a block is corrupted. In a segment, this is only
+/// the block itself. In any other file it is the entire file, because such files are validated as a
+/// whole.
 fn touch(path: &Path, offset: u64, length: u64) -> FileRange {
     let is_log = path.extension().is_some_and(|extension| extension == "seg");
     if is_log { place(path, offset, offset + length) } else { whole(path) }
@@ -226,8 +227,8 @@ fn zeroed_blocks() {
     }
 }
 
-/// An older version of a file is internally consistent, so it can only be detected by comparing it
-/// with the other files.
+/// If a file is replaced by an older version of itself, it is still internally consistent. The
+/// replacement can only be detected by comparing the file with the store's other files.
 #[test]
 fn older_versions_of_files() {
     let subject = CorruptionFixture::new(StopMode::Closed);
@@ -253,8 +254,8 @@ fn older_versions_of_files() {
     assert!(tried > 6);
 }
 
-/// Closing a store records the end of its log in the manifest, even if nothing was written since it
-/// was last killed.
+/// Closing a store must record the end of its log in the manifest, even if the store was only
+/// reopened after its process was killed and nothing new was written.
 #[test]
 fn corruption_of_a_store_that_was_killed_and_then_closed() {
     for durability in [Durability::Always, Durability::Os] {
@@ -278,8 +279,8 @@ fn a_torn_value_of_numbers_is_no_corruption() {
     tear_numbers(|_| {});
 }
 
-/// A torn value must not be mistaken for corruption after a checkpoint either, when recovery skips
-/// the earlier records.
+/// A torn value must not be mistaken for corruption, even if a checkpoint makes recovery skip the
+/// records before it.
 #[test]
 fn a_torn_value_after_a_checkpoint_is_not_corruption() {
     tear_numbers(|store| store.checkpoint().unwrap());

@@ -52,7 +52,7 @@ pub enum StopMode {
 impl CorruptionFixture {
     /// Builds a store with several segments, records moved by compaction, a checkpoint, tombstones
     /// and a batch.
-    pub fn new(rest: StopMode) -> CorruptionFixture {
+    pub fn new(stop_mode: StopMode) -> CorruptionFixture {
         let disk = SimDisk::with_seed(1);
         let store = reopen(&disk, Durability::Always).unwrap();
         let mut contents = Contents::default();
@@ -96,7 +96,7 @@ impl CorruptionFixture {
             before.push(contents.clone());
             set(&mut contents, key_number, length);
         }
-        let disk = match rest {
+        let disk = match stop_mode {
             StopMode::Closed => {
                 store.close().unwrap();
                 disk

@@ -38,7 +38,7 @@ pub struct ExhaustiveCrashTest<'a> {
     history: &'a WorkloadHistory,
     durability: Durability,
     make_disk: MakeDisk,
-    /// One in this many images is crashed a second time during recovery.
+    /// One in this many disk images is also tested with a second crash during recovery.
     again: u128,
     /// An additional check that runs on each raw disk image.
     inspect: fn(&SimDisk),
@@ -49,7 +49,8 @@ pub struct ExhaustiveCrashTest<'a> {
 }
 
 impl<'a> ExhaustiveCrashTest<'a> {
-    /// Prepares to test every crash of `history` on disks created by `make_disk`.
+    /// Creates a test that crashes the workload `history` at every disk call, using disks created
+    /// by `make_disk`.
     pub fn new(
         history: &'a WorkloadHistory,
         durability: Durability,
@@ -110,8 +111,8 @@ impl<'a> ExhaustiveCrashTest<'a> {
         }
     }
 
-    /// Checks killing the process during the write `call`, when only its first bytes have reached
-    /// the operating system.
+    /// Kills the process partway through the write `call`, when only part of the data has reached
+    /// the operating system, and checks the recovery.
     fn kill_within(&mut self, call: &DiskCall) {
         for torn in sample_in_round(&WRITE_TEARS, 9, call.number) {
             let disk = (self.make_disk)();
@@ -179,7 +180,8 @@ impl<'a> ExhaustiveCrashTest<'a> {
         }
     }
 
-    /// Reopens an image that was not seen before.
+    /// Opens the store and its backups in a crash image that has not been checked before, and
+    /// returns their recovered contents.
     fn explore(&self, image: &SimDisk, depth: CheckDepth) -> Recovered {
         (self.inspect)(image);
         let backups = ["/first", "/second"].map(|directory| {
@@ -192,8 +194,8 @@ impl<'a> ExhaustiveCrashTest<'a> {
         Recovered { contents, backups: backups.into() }
     }
 
-    /// Crashes again at every disk call made while recovering `image`, and checks the recovery
-    /// after that.
+    /// For each disk call made while recovering `image`, simulates a second crash at that call and
+    /// checks that the store still recovers.
     fn crash_again(&self, image: &SimDisk, steps: RangeInclusive<usize>) {
         let whole = image.crashed_image(CrashPlan::KillProcess);
         drop(observe::open(&whole, self.durability));
@@ -246,12 +248,13 @@ pub fn sampled_crash_plans(disk: &SimDisk) -> Vec<CrashPlan> {
     plans
 }
 
-/// If a write can be torn in at most this many ways, all are tried, so short writes are torn at
-/// every byte.
+/// If a write can be torn at no more than this many positions, the test tries all of them. Short
+/// writes are therefore torn at every byte.
 const FEW_TEARS: usize = 260;
 /// Approximate number of tear positions sampled for a write that has too many to try them all.
 const SPREAD: usize = 100;
-/// The numbers of bytes of a write that complete before the process is killed.
+/// The points at which to tear a write. Each is the number of bytes that are written before the
+/// process is killed.
 const WRITE_TEARS: [usize; 9] = [1, 4, 27, 28, 36, 64, 100, 511, 1000];
 
 /// Returns whether `call` can affect the disk image that a crash leaves behind.

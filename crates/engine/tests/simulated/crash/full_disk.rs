@@ -16,7 +16,8 @@ const CAPACITY: u64 = 80 << 10;
 /// Length of each value in bytes. Shorter values would need more disk calls to fill the disk, and
 /// the test's running time is quadratic in the number of calls.
 const LENGTH: usize = 2200;
-/// One in this many crash images is emptied, because emptying all of them would take many minutes.
+/// The test removes all keys from only one in this many crash images, because doing so for every
+/// image would take many minutes.
 const SPREAD: u128 = 8;
 
 fn small_disk() -> SimDisk {
@@ -40,7 +41,8 @@ fn empty(image: &SimDisk) {
     store.compact().expect("compaction makes space");
     store.set(numbered_key(0), padded_value("again", LENGTH)).expect("there is space again");
     store.close().unwrap();
-    // Lift the capacity limit, because the remaining checks write to the image without emptying it.
+    // Lift the capacity limit, because the remaining checks write to the disk image without freeing
+    // space first.
     image.set_capacity(1 << 40);
 }
 

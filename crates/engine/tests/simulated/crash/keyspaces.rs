@@ -26,7 +26,7 @@ enum Step {
     Set(&'static str, &'static str, usize),
     /// Moves a key from one keyspace to another, in one batch.
     Move(&'static str, &'static str, &'static str),
-    /// Adds the field with this name to each of many collections in `two`, in one batch.
+    /// Adds a field with this name to many collections in the keyspace `two`, all in one batch.
     Grow(&'static str),
     Clear(&'static str),
     /// Removes all keys with a prefix from the keyspace `two`, which is ordered.
@@ -121,8 +121,9 @@ const REMOVED_RANGES: &[Step] = &[
     Set("two", "a1", 10),
 ];
 
-/// A workload in which compaction reorders the keys of keyspace `two`. It copies them after the
-/// tombstones and the records of other keyspaces, and spreads them over several segments.
+/// A workload in which compaction reorders the keys of keyspace `two`. Compaction first copies the
+/// tombstones and the records of other keyspaces. It then copies the keys of `two`, spreading them
+/// over several segments.
 const SORTED_SURVIVORS: &[Step] = &[
     Set("two", "e", 900),
     Set("two", "c", 10),

@@ -116,8 +116,8 @@ fn a_log_with_a_corrupt_beginning_is_neither_removed_nor_left_out() {
     }
 }
 
-/// A legacy log that appears after the conversion was never converted, so it must not replace the
-/// saved original of the same name.
+/// Conversion archives the original KVS1 logs. A KVS1 log that appears afterwards was never
+/// converted, so it must not overwrite the archived log with the same name.
 #[test]
 fn a_log_that_comes_after_the_conversion_overwrites_no_original() {
     let disk = old_store();

@@ -23,8 +23,8 @@ use crate::common::{KvStore, PanicContext, STORE, observe, store_folder};
 
 type InjectedWrite = Box<dyn FnOnce() + Send>;
 
-/// A disk wrapper that runs a callback before one of the calls that copy records or write a
-/// checkpoint.
+/// A disk wrapper that runs a callback just before a chosen disk call. Only calls that copy records
+/// or write a checkpoint can be chosen.
 #[derive(Clone, Default)]
 struct Gate {
     disk: SimDisk,
@@ -112,8 +112,8 @@ impl Disk for Gate {
         let name = path.to_string_lossy();
         let open_from = match () {
             () if name.contains("checkpoint") => 0,
-            // Skip offset 0, because a segment's header is written while the segment list is
-            // locked, as is the manifest.
+            // Do not intercept writes at offset 0, because the segment header is written while the
+            // segment list is locked. The manifest is excluded for the same reason.
             () if name.ends_with(".seg") => 1,
             () => u64::MAX,
         };
@@ -179,8 +179,8 @@ fn stale_store(gate: &Gate) -> (KvStore, Contents) {
     (store, contents)
 }
 
-/// Runs `work` on a store, injects `write` before its disk call number `count`, and checks the
-/// result. Returns `false` if `work` makes fewer calls.
+/// Runs `work` on a store and checks the result. `write` is injected just before disk call number
+/// `count` of `work`. Returns `false` if `work` finishes without reaching that call.
 fn meddle(count: usize, write: &[(Bytes, Option<Bytes>)], work: fn(&KvStore)) -> bool {
     let gate = Gate::default();
     let (store, mut contents) = stale_store(&gate);
@@ -295,8 +295,8 @@ fn a_gap_in_versions_is_not_mistaken_for_data_loss() {
     assert_eq!((store.get("kept").unwrap().is_some(), store.get("lost").unwrap()), (true, None));
     let before = whole.calls();
     store.set("large", &large).unwrap();
-    // The large write started a new segment. The old one stays unsealed if there is no space to
-    // record the seal.
+    // The large write started a new segment. If the disk is too full to record that the old segment
+    // is sealed, that segment stays unsealed.
     let calls = whole.trace();
     let allocations = calls.iter().filter(|call| call.kind == CallKind::Allocate);
     let mut acknowledged = 0;
@@ -327,7 +327,7 @@ fn reread(disk: &SimDisk, plan: CrashPlan) -> Contents {
     observe::recover_and_verify(&image, Durability::Always, &keys, observe::CheckDepth::Brief)
 }
 
-/// A number of keys whose values span several segments.
+/// The number of keys in the large store, chosen so that their values span several segments.
 const MANY: usize = 16;
 
 fn large_store(gate: &Gate, durability: Durability) -> KvStore {
@@ -367,16 +367,16 @@ fn a_synced_value_goes_only_after_its_successor_is_synced() {
     assert!(calls.count() > 8);
 }
 
-/// A value must survive if its deadline is changed during compaction by a record that refers to the
-/// value's old location.
+/// Changing a deadline during compaction writes a record that refers to the value's old location.
+/// The value must not be lost as a result.
 #[test]
 fn a_value_survives_a_deadline_change_during_compaction() {
     let calls = (0..).take_while(|count| {
         let gate = Gate::default();
         let store = large_store(&gate, Durability::Always);
         let in_a_day = |number| store.expire_in(numbered_key(number), Duration::from_secs(86_400));
-        // Give half of the keys a deadline record that refers to their value before the compaction
-        // starts.
+        // Before compaction starts, set an expiry time on half of the keys. This gives each of them
+        // a deadline record that points to its value.
         (0..MANY / 2).for_each(|number| assert!(in_a_day(number).unwrap()));
         let inside = store.clone();
         gate.inject_after(*count, move || {
@@ -437,7 +437,8 @@ fn what_was_removed_while_it_was_copied_stays_hidden() {
     assert!(copies > 0, "something was removed while it was copied");
 }
 
-/// Saves the disk image that a process kill would leave before each of the following calls.
+/// Before each subsequent disk call, saves the disk image that would result if the process were
+/// killed at that point.
 fn watch(gate: &Gate, images: Arc<Mutex<Vec<SimDisk>>>) {
     let inside = gate.clone();
     gate.inject_after(0, move || {
@@ -446,8 +447,8 @@ fn watch(gate: &Gate, images: Arc<Mutex<Vec<SimDisk>>>) {
     });
 }
 
-/// Checks that every removed value still on disk is in a segment no newer than its tombstone, and
-/// returns the number of such values.
+/// For every removed value that is still on disk, checks that the segment holding the value is no
+/// newer than the key's tombstone. Returns the number of such values.
 fn check_births(disk: &SimDisk) -> usize {
     let mut sets = Vec::new();
     let mut removes = BTreeMap::new();

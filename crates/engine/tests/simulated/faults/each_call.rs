@@ -35,9 +35,9 @@ fn writes() -> Vec<WorkloadStep> {
 
 /// The contents that a store may have, given the results that it has returned.
 struct Allowed {
-    /// The contents with only the acknowledged writes.
+    /// The contents if only the acknowledged writes took effect.
     certain: Contents,
-    /// The contents if the write with an unknown outcome also took effect.
+    /// The alternative contents, in case a write whose outcome is unknown took effect as well.
     perhaps: Option<Contents>,
 }
 
@@ -103,8 +103,8 @@ impl Faulty<'_> {
     /// Performs the workload's steps, checking all keys after each one.
     fn steps(&mut self) -> KvStore {
         let mut store = self.open();
-        // Tracks whether the fault belongs to the currently open store, as opposed to one that was
-        // open earlier.
+        // True if the fault had not been injected yet when the store was last opened. Any fault
+        // then affects the current store instance rather than an earlier one.
         let mut is_own = !self.has_failed();
         for (index, step) in self.history.steps.iter().enumerate() {
             let what = format!("step {index}, {step:?}");

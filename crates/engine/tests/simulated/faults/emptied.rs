@@ -261,7 +261,8 @@ fn a_store_whose_reserve_was_once_incomplete_is_emptied() {
 #[test]
 fn removes_blocked_by_a_reader_leave_room_for_compaction() {
     let bench = Fixture::new(3 << 20, tiny_options().segment_size(4 << 20));
-    // Compaction must move one of the large values before it can free anything.
+    // Include a few large values, so that compaction has to move one of them before it can free any
+    // space.
     let length = |number| if number % 1000 == 999 { 60_000 } else { 10 };
     let set = |number| bench.store.set(key(number), vec![b'x'; length(number)]);
     let count = (0..).find(|number| set(*number).is_err()).unwrap();
@@ -305,14 +306,14 @@ fn a_batch_of_removes_may_be_larger_than_their_share() {
     assert!(bench.store.is_empty());
 }
 
-/// A remove allocates slightly more of the reserve than it needs, and new keys must not be able to
-/// use the excess.
+/// On a full disk, removing a key takes slightly more space from the disk reserve than it needs.
+/// Writes of new keys must not be able to use that extra space.
 #[test]
 fn new_keys_do_not_get_the_space_that_a_remove_has_taken_from_the_reserve() {
     let bench = Fixture::new(400_000, tiny_options().segment_size(4 << 20));
     let count = bench.fill(0);
     bench.disk.fill();
-    // First use up any surplus, because the reserve may have been larger than necessary.
+    // The reserve may be larger than necessary, so first use up the surplus by removing keys.
     (0..700).for_each(|number| assert!(bench.store.remove(key(number)).unwrap()));
     for number in 700..750 {
         assert!(bench.store.remove(key(number)).unwrap());
@@ -380,7 +381,8 @@ fn a_backup_on_the_same_disk_stays_whole() {
     (0..100).for_each(|number| bench.store.set(key(number), [b'x'; 1000]).unwrap());
     bench.store.backup("/backup").unwrap();
     let count = bench.fill(1000);
-    // While the backup exists, removing keys frees none of the space that it shares.
+    // While the backup exists, removing keys cannot free the files that the store shares with the
+    // backup.
     for number in 0..count / 2 {
         bench.store.remove(key(number)).unwrap();
     }

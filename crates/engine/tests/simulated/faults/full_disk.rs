@@ -132,7 +132,7 @@ fn a_value_longer_than_any_segment_does_not_stop_what_comes_after_it() {
     store.set("a", "1").unwrap();
     disk.set_capacity(135 * MIB);
     assert!(matches!(store.set("large", vec![7; 140 << 20]), Err(Error::DiskFull { .. })));
-    // This value goes into the segment that was created for the rejected one.
+    // This value goes into the segment that was created for the rejected write above.
     store.set("large", vec![7; 129 << 20]).unwrap();
     store.set("b", "2").unwrap();
     disk.set_capacity(used(&disk));
@@ -147,8 +147,8 @@ fn a_value_longer_than_any_segment_does_not_stop_what_comes_after_it() {
     assert!(used(&disk) < MIB);
 }
 
-/// A checkpoint is only an optimization, so one that does not fit must give the remaining space
-/// back to writers.
+/// A checkpoint is only an optimization. If it does not fit on the disk, it must release the space
+/// that it has used, so that writers can use that space.
 #[test]
 fn a_checkpoint_that_does_not_fit_releases_its_space() {
     let disk = SimDisk::with_seed(1);
@@ -204,8 +204,8 @@ fn a_store_that_was_closed_on_a_full_disk_opens_on_it() {
     disk.set_capacity(used(&disk));
     let store = reopen(&disk, Durability::Always).unwrap();
     assert_eq!(store.len(), 8);
-    // The remove may fail, because the space set aside for removes was released when the file was
-    // truncated.
+    // Removing a key may fail, because the space reserved for removals was released when the file
+    // was truncated.
     assert!(matches!(store.remove(numbered_key(1)), Ok(true) | Err(Error::DiskFull { .. })));
     disk.set_capacity(1 << 30);
     (0..40).for_each(|number| store.set(numbered_key(number), padded_value("b", 300)).unwrap());

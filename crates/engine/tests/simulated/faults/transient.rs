@@ -32,8 +32,8 @@ fn a_transient_failure_to_create_a_file_fails_only_one_write() {
     }
 }
 
-/// A repair syncs the segment that other writes also go to. Even a single failure of that sync must
-/// be reported by later syncs.
+/// A repair syncs the same segment that ordinary writes are appended to. If that sync fails even
+/// once, later syncs must report the failure.
 #[test]
 fn a_sync_that_fails_during_a_repair_is_not_forgotten() {
     let disk = SimDisk::new();

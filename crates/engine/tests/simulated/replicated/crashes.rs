@@ -19,7 +19,8 @@ use crate::common::{PanicContext, STORE, observe, options};
 
 const SHARDS: [u16; 2] = [1, 2];
 
-/// The number of steps that a run had synced and started when it crashed.
+/// How far a test run had got when it crashed: the number of steps that had been synced, and the
+/// number that had been started.
 #[derive(Clone, Copy, Debug, Default)]
 struct Progress {
     synced: usize,
@@ -201,8 +202,8 @@ fn check(image: &SimDisk, states: &[ShardLogModels], progress: Progress) {
                 .collect::<Vec<_>>()
         );
     };
-    // Continue from the recovered state: applying all committed entries must produce the model's
-    // values.
+    // Starting from the recovered state, apply all committed entries. The resulting values must
+    // match the model.
     let mut expected = Map::new();
     for shard in SHARDS {
         let log = states[steps].0.get(&shard).cloned().unwrap_or_default();

@@ -82,12 +82,12 @@ pub struct Harness {
 
 impl Harness {
     /// Opens an empty store.
-    pub fn open(machine: TestDisk, setup: StoreSetup) -> Harness {
-        let store = open(&machine, setup, &machine.path("0"));
-        let now = machine.disk().wall_clock();
+    pub fn open(test_disk: TestDisk, setup: StoreSetup) -> Harness {
+        let store = open(&test_disk, setup, &test_disk.path("0"));
+        let now = test_disk.disk().wall_clock();
         let reference = ReferenceStore::default();
         let snapshots = Snapshots::default();
-        Harness { machine, setup, store, reference, snapshots, directories: 1, now }
+        Harness { machine: test_disk, setup, store, reference, snapshots, directories: 1, now }
     }
 
     /// Applies an operation to the store and the model, and asserts that they agree.
@@ -205,8 +205,8 @@ impl Harness {
             (live as u64..=self.reference.len_including_expired()).contains(&removed),
             "{removed}, {live}"
         );
-        // Ask the store for its newest version, because a small range is removed key by key, which
-        // uses up versions.
+        // Ask the store for its newest version number. The store removes a small range key by key,
+        // and those removals advance the version number.
         let newest = self.store.write(&WriteBatch::new()).unwrap();
         self.reference.remove_prefix(prefix, newest, self.now);
         self.compare();
@@ -379,8 +379,8 @@ impl Harness {
             return self.continue_on(image);
         }
         if self.setup.maintenance == Maintenance::Background {
-            // Reopen instead, because the background threads keep running and a copy of the files
-            // would not be consistent.
+            // Reopen the store instead of simulating a kill. The background threads keep running,
+            // so a copy of the files would not be consistent.
             return self.reopen();
         }
         // Copying the files of the open store yields the same state that a killed process would
@@ -410,8 +410,8 @@ impl Harness {
         let directory = self.store.directory().to_owned();
         self.machine = TestDisk::Simulated(image);
         self.store = open(&self.machine, self.setup, &directory);
-        // Read the store's clock again, because it may restart ahead of the wall clock after a
-        // crash.
+        // Read the store's clock again, because after a crash it may resume at a time that is ahead
+        // of the wall clock.
         self.now = self.store.now();
         self.compare_all();
     }
@@ -454,8 +454,8 @@ impl Harness {
             self.compare_order(&live);
         }
         // Under a memory budget, writes may skip reading the records they replace. Counting the
-        // keys would force those reads, so skip it to let later operations run against the
-        // unresolved writes.
+        // keys would force those reads, so skip the count in that case. Later operations are then
+        // tested while the reads are still outstanding.
         if self.setup.memory_budget == u64::MAX {
             self.compare_counts();
         }

@@ -198,8 +198,8 @@ pub fn operation_strategy() -> impl Strategy<Value = Operation> {
     ]
 }
 
-/// Returns a strategy for the operations after which the model can still predict the live records
-/// exactly. Most values are long enough to be compressed.
+/// Returns a strategy that generates only operations whose effect on the live records the model can
+/// predict exactly. Most values are long enough to be compressed.
 pub fn known_size_operation_strategy() -> impl Strategy<Value = Operation> {
     let long = (any::<u8>(), 300..1000usize).prop_map(|(fill, length)| Value { fill, length });
     let value = prop_oneof![4 => long, 1 => value()];

@@ -37,11 +37,11 @@ impl ReferenceStore {
         self.keyspaces[keyspace].clear();
     }
 
-    /// Removes the keys that start with `prefix`. `newest` is the store's latest version after the
-    /// removal.
-    pub fn remove_prefix(&mut self, prefix: &str, newest: Sequence, now: UnixMillis) {
+    /// Removes the keys that start with `prefix`. `latest_version` is the store's latest version
+    /// after the removal.
+    pub fn remove_prefix(&mut self, prefix: &str, latest_version: Sequence, now: UnixMillis) {
         self.is_size_unknown = true;
-        self.newest = newest.0;
+        self.newest = latest_version.0;
         // Keep expired entries, because the store may still count them.
         let is_removed =
             |entry: &Entry| entry.key.starts_with(prefix.as_bytes()) && is_live(entry, now);

@@ -117,8 +117,9 @@ fn a_range_is_read_without_copies_of_its_entries() {
 /// records by compacting.
 #[test]
 fn both_ends_of_a_range_meet_while_keys_change() {
-    // Change keys on no iteration, on every iteration, or on half of them. Without changes, all
-    // chunks come from the same version of the index.
+    // Run three variants, in which keys change never, in every iteration, or in half of the
+    // iterations. If no key changes, all chunks of the range come from the same version of the
+    // index.
     let busy_turns: [fn(usize) -> bool; 3] = [|_| false, |_| true, |turn| turn / 50 % 2 == 1];
     for is_busy in busy_turns {
         let directory = tempfile::tempdir().unwrap();

@@ -90,8 +90,8 @@ fn a_transaction_removes_a_range() {
     assert_eq!(events.count(key(10)..key(20)).unwrap(), 1);
 }
 
-/// Each write in flight during a range removal must be ordered before or after it, in the same way
-/// in memory and on disk.
+/// A write that is in flight during a range removal must take effect either before or after the
+/// removal. The order must be the same in memory and on disk.
 #[test]
 fn a_range_removal_is_atomic_with_concurrent_writes() {
     let disk = SimDisk::new();
@@ -135,8 +135,9 @@ fn the_manifest_stays_short() {
         assert_eq!(events.remove_prefix(format!("{day}/")).unwrap(), 5);
     }
     assert!(manifest(&disk).len() < 1000, "{}", manifest(&disk).len());
-    // Long prefixes with live keys between them fill up the manifest's list of removed ranges.
-    // After that, each removed key gets a tombstone.
+    // Fill up the manifest's list of removed ranges by removing long prefixes. Live keys between
+    // the prefixes keep the ranges from being merged. Once the list is full, each removed key gets
+    // a tombstone.
     let prefix = |at: usize| format!("{at}{}", "x".repeat(50_000));
     for at in 1..8 {
         (0..4).for_each(|number| events.set(format!("{}{number}", prefix(at)), "1").unwrap());

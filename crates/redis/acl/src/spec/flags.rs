@@ -41,7 +41,7 @@ macro_rules! named_bits {
                 all.filter(move |(_, bit)| self.contains(*bit)).map(|(name, _)| *name)
             }
 
-            /// Looks up a member by name, ignoring case.
+            /// Looks up a single flag by name, ignoring case.
             pub fn from_name(name: &[u8]) -> Option<$name> {
                 let mut all = Self::NAMES.iter();
                 let found = all.find(|(text, _)| text.as_bytes().eq_ignore_ascii_case(name));

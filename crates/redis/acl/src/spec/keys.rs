@@ -60,7 +60,7 @@ impl BeginSearch {
     }
 }
 
-/// How to find keys from where a specification begins.
+/// How to find a command's keys, starting from the argument at which the key specification begins.
 #[derive(Clone, Copy, Debug)]
 pub enum FindKeys {
     /// The keys are every `step`-th argument in a range.
@@ -191,7 +191,8 @@ impl CommandSpec {
         })
     }
 
-    /// Like [`key_indexes`](CommandSpec::key_indexes), but returns the keys themselves instead of their indexes.
+    /// Like [`key_indexes`](CommandSpec::key_indexes), but returns the keys themselves instead of
+    /// their indexes.
     #[inline]
     pub fn key_names<'a, 'r>(&'a self, args: &'a Args<'r>) -> impl Iterator<Item = &'r [u8]> {
         self.key_indexes(args).filter_map(|key| args.get(key))
@@ -233,9 +234,9 @@ impl CommandSpec {
     }
 }
 
-/// Locates the keys of a request for `COMMAND GETKEYS` and `COMMAND GETKEYSANDFLAGS`. For a
-/// container command, pass the subcommand's spec, although `arguments` still starts with the
-/// container's name.
+/// Locates the keys of a request for `COMMAND GETKEYS` and `COMMAND GETKEYSANDFLAGS`. For a command
+/// with subcommands, `command` must be the spec of the subcommand, while `arguments` still starts
+/// with the name of the parent command.
 pub fn key_positions<A: Arguments + ?Sized>(
     command: &CommandSpec,
     arguments: &A,
@@ -322,7 +323,8 @@ fn counted<A: Arguments + ?Sized>(arguments: &A, index: usize) -> usize {
     count.and_then(|count| count.try_into().ok()).unwrap_or(0)
 }
 
-/// Returns whether any argument from index `from` onwards equals `word`, ignoring case.
-pub fn contains_keyword(arguments: &dyn Arguments, from: usize, word: &[u8]) -> bool {
-    (from..arguments.count()).any(|index| arguments.argument(index).eq_ignore_ascii_case(word))
+/// Returns whether any argument from index `start_index` onwards equals `word`, ignoring case.
+pub fn contains_keyword(arguments: &dyn Arguments, start_index: usize, word: &[u8]) -> bool {
+    (start_index..arguments.count())
+        .any(|index| arguments.argument(index).eq_ignore_ascii_case(word))
 }

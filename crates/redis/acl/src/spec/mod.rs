@@ -54,8 +54,8 @@ pub struct CommandSpec {
     pub arity: i32,
     /// The command's flags, as reported by `COMMAND INFO`.
     pub flags: Flags,
-    /// The command's ACL categories. The registry adds those implied by its flags and its command
-    /// family.
+    /// The command's ACL categories. The registry adds any categories implied by the command's
+    /// flags or by the group of commands that it belongs to.
     pub categories: Categories,
     /// Describes which of the command's arguments are keys.
     pub key_specs: KeySpecs,
@@ -111,12 +111,12 @@ pub enum ChannelArguments {
 }
 
 impl ChannelArguments {
-    /// Returns the indexes of the channel arguments in a request with `count` arguments.
-    pub fn positions(self, count: usize) -> std::ops::Range<usize> {
+    /// Returns the indexes of the channel arguments in a request with `argument_count` arguments.
+    pub fn positions(self, argument_count: usize) -> std::ops::Range<usize> {
         match self {
             ChannelArguments::None => 0..0,
-            ChannelArguments::First => 1..count.min(2),
-            ChannelArguments::All | ChannelArguments::Patterns => 1..count,
+            ChannelArguments::First => 1..argument_count.min(2),
+            ChannelArguments::All | ChannelArguments::Patterns => 1..argument_count,
         }
     }
 }
@@ -213,7 +213,7 @@ impl CommandSpec {
     }
 
     /// Returns how much of the reserved disk space the command may use when the disk is full. Any
-    /// command that Redis allows above `maxmemory` may use some of it.
+    /// command that Redis still accepts when `maxmemory` is exceeded may use some of it.
     #[inline]
     pub const fn disk_reserve_claim(&self) -> SpaceClaim {
         if self.flags.contains(Flags::DENYOOM) {
@@ -258,8 +258,8 @@ impl CommandSpec {
             || self.is_same_everywhere
     }
 
-    /// Checks that the command may be replayed from a file, a backup or a replication stream.
-    /// Commands such as `ACL SETUSER` are rejected with the error reply to send.
+    /// Checks that the command may be replayed from a file, a backup or a replication stream. If it
+    /// may not, as is the case for `ACL SETUSER`, returns the error reply to send.
     pub fn check_replayable(&self) -> Result<(), String> {
         let name = self.full_name;
         let changes_data = self.flags.contains(Flags::WRITE)

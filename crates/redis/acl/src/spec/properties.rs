@@ -53,7 +53,8 @@ impl CommandProperties {
     pub const MAY_TAKE_LONG: CommandProperties = CommandProperties(1 << 14);
     /// The command blocks only if it has the option `BLOCK`.
     pub const BLOCKS_ONLY_ON_REQUEST: CommandProperties = CommandProperties(1 << 15);
-    /// The command may add records to the index, although Redis allows it above `maxmemory`.
+    /// The command may add records to the index, even though Redis still allows the command when
+    /// memory usage exceeds `maxmemory`.
     pub const ADDS_RECORDS: CommandProperties = CommandProperties(1 << 16);
     /// The command modifies a stream without making new entries available or removing a group. Of
     /// the blocked consumers, only those waiting for pending entries need to be woken.
@@ -86,11 +87,12 @@ pub enum ExecutingNode {
     LeaderByDefault,
     /// The leader runs the command, even after `READONLY`.
     Leader,
-    /// The command is routed as if it had keys, so the leader also needs a valid lease.
+    /// The leader runs the command, and must hold a valid lease, just as for a command that has
+    /// keys.
     LeaderOfKeys,
     /// The command runs on the node that the client is connected to, even if there is no leader.
     Node,
-    /// If the node that the client is connected to is running a script, the command runs there.
-    /// Otherwise it is routed as for `LeaderByDefault`.
+    /// The command runs on the client's own node if a script is running there. Otherwise, it is
+    /// routed in the same way as `LeaderByDefault`.
     NodeWithScript,
 }

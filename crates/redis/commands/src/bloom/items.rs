@@ -107,8 +107,9 @@ fn insert_all(
     Ok(outcomes)
 }
 
-/// Builds the command that replicates an insertion, without its items. A new filter's parameters
-/// are all spelled out, because a Redis replica may have different defaults.
+/// Builds the command that replicates an insertion. The caller appends the items. If the insertion
+/// created the filter, the command lists all of the filter's parameters explicitly, because a Redis
+/// replica may have different defaults.
 fn addition(key: &[u8], created: Option<Parameters>) -> Command {
     let Some(it) = created else { return cmd("BF.MADD").arg(key) };
     let insert = cmd("BF.INSERT").arg(key).arg("CAPACITY").number_arg(it.capacity);

@@ -54,8 +54,8 @@ fn reservation(args: Args<'_>) -> Result<Parameters, &'static str> {
     Ok(parameters)
 }
 
-/// Parses `BF.INSERT key [option …] ITEMS item …`. Returns the parameters for creating the filter,
-/// or `None` with `NOCREATE`, and the items.
+/// Parses `BF.INSERT key [option …] ITEMS item …`. Returns the parameters for creating the filter
+/// and the items to insert. The parameters are `None` if `NOCREATE` was given.
 pub(super) fn of_insert(args: Args<'_>) -> Result<(Option<Parameters>, Args<'_>), CommandError> {
     const INCOMPLETE: CommandError = CommandError::WrongArguments("bf.insert");
     let mut parameters = Parameters::default();

@@ -89,7 +89,8 @@ fn scan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 /// is 0 on a standalone server.
 fn mark(cx: &Context<'_, '_>, scope: &KeyScope) -> u64 {
     if cx.caller.flags.restricted_scope().is_some() {
-        // The node that forwarded this request adds its own tag to the cursor.
+        // Do not tag the cursor here, because the node that forwarded this request adds its own
+        // tag.
         return 0;
     }
     let named = cx.replicated_node_id().map(|node| node.0).or_else(|| scope.fingerprint());

@@ -26,10 +26,13 @@ pub(super) enum GeoStoreMode {
     Distances,
 }
 
-/// Finds the last `STORE` or `STOREDIST` option of `GEORADIUS`, searching from argument `from`.
-/// Returns the index of its key and the kind of scores to store.
-pub(super) fn find_store_key(args: &dyn Arguments, from: usize) -> Option<(usize, GeoStoreMode)> {
-    let mut number = from;
+/// Finds the last `STORE` or `STOREDIST` option of `GEORADIUS`, searching from argument
+/// `start_index`. Returns the index of its key and the kind of scores to store.
+pub(super) fn find_store_key(
+    args: &dyn Arguments,
+    start_index: usize,
+) -> Option<(usize, GeoStoreMode)> {
+    let mut number = start_index;
     let mut found = None;
     while number + 1 < args.count() {
         let is = |option: &str| args.argument(number).eq_ignore_ascii_case(option.as_bytes());
@@ -88,9 +91,9 @@ pub(super) struct GeoQuery<'a> {
 
 impl<'a> GeoQuery<'a> {
     /// Creates a query with default options. `args` must start with the command name.
-    pub(super) fn new(taker: GeoCommand, args: Args<'a>) -> GeoQuery<'a> {
+    pub(super) fn new(command: GeoCommand, args: Args<'a>) -> GeoQuery<'a> {
         GeoQuery {
-            taker,
+            taker: command,
             name: args.get(0).unwrap_or_default(),
             center: None,
             shape: None,

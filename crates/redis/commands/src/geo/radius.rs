@@ -123,8 +123,8 @@ const COUNT_WITH_LATER_ANY: Argument = arg::block(
 )
 .optional();
 
-/// Returns the argument index of the destination key, if the effective store option writes the
-/// given kind of `scores`.
+/// Returns the argument index of the destination key, provided that the `STORE` or `STOREDIST`
+/// option that takes effect matches `scores`.
 fn stored_in(args: &dyn Arguments, from: usize, scores: GeoStoreMode) -> Option<usize> {
     find_store_key(args, from).filter(|(_, stored)| *stored == scores).map(|(number, _)| number)
 }

@@ -46,12 +46,15 @@ const OPTIONS: [&str; 12] =
     ["NX", "XX", "GT", "LT", "FNX", "FXX", "EX", "PX", "EXAT", "PXAT", "KEEPTTL", "PERSIST"];
 
 /// Rewrites a request so that options after the field list come before `FIELDS`, or returns `None`
-/// if there are none. Redis has accepted both orders since 8.6. Each field occupies `width`
-/// arguments.
-pub(super) fn move_options_before_fields(args: Args<'_>, width: usize) -> Option<OwnedRequest> {
+/// if there are none. Redis has accepted both orders since 8.6. Each field occupies
+/// `args_per_field` arguments.
+pub(super) fn move_options_before_fields(
+    args: Args<'_>,
+    args_per_field: usize,
+) -> Option<OwnedRequest> {
     let start = (2..args.len()).find(|number| args.matches_keyword(*number, "FIELDS"))?;
     let count = usize::try_from(integer::parse_i64(args.get(start + 1)?)?).ok()?;
-    let end = count.checked_mul(width)?.checked_add(start + 2)?;
+    let end = count.checked_mul(args_per_field)?.checked_add(start + 2)?;
     let next = args.get(end)?;
     if !OPTIONS.iter().any(|option| next.eq_ignore_ascii_case(option.as_bytes())) {
         return None;

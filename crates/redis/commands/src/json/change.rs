@@ -30,8 +30,8 @@ impl<T> Results<T> {
         self.of_matches.iter().flatten().next_back()
     }
 
-    /// Writes the results to the reply. `other` completes the error message for a legacy path that
-    /// has no results.
+    /// Writes the results to the reply. If a legacy path has no results, this fails with an error
+    /// whose message includes the text `other`.
     fn show(
         &self,
         reply: &mut Reply<'_>,
@@ -239,8 +239,8 @@ fn insert(
         |root, view, budget| {
             let new = texts.iter().map(|text| aryavarth_jsonpath::parse_with_budget(text, budget));
             let new = new.collect::<Result<Vec<Value>, _>>()?;
-            // For a long array, only an empty slice at the insertion point was loaded, so any valid
-            // index maps to 0.
+            // The elements of a long array are not loaded. The array is represented by an empty
+            // slice at the insertion point, so any valid index becomes 0.
             let index =
                 index.map(|at| if at.unsigned_abs() <= view.omitted as u64 { 0 } else { at });
             Ok(edit::for_each_match(root, &view.path, budget, |value, around, budget| {

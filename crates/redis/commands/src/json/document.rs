@@ -127,10 +127,10 @@ pub(super) fn missing_path_error(path: impl ToString) -> CommandError {
     ))
 }
 
-/// Builds the error for a path that either does not exist or fails for the reason `other`, such as
+/// Builds the error for a path that either does not exist or fails for `reason`, such as
 /// `not an array`.
-pub(super) fn missing_or_invalid_path_error(path: impl ToString, other: &str) -> CommandError {
-    CommandError::new(format!("{} or {other}", missing_path_error(path)))
+pub(super) fn missing_or_invalid_path_error(path: impl ToString, reason: &str) -> CommandError {
+    CommandError::new(format!("{} or {reason}", missing_path_error(path)))
 }
 
 pub(super) fn wrong_type_error(expected: &str, found: &str) -> CommandError {

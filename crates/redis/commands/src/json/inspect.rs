@@ -27,8 +27,9 @@ enum NoResult<'v> {
 
 /// Runs a read-only JSON command on `target`, which holds the key and an optional path.
 ///
-/// `show` receives each match and [`DocumentView::omitted`], and either writes its reply or returns
-/// `None` for a wrong type. `otherwise` writes the reply when there is no result.
+/// The `show` callback is called with each matched value and [`DocumentView::omitted`]. It writes
+/// the reply for that value, or returns `None` if the value has the wrong type. The `otherwise`
+/// callback writes the reply when there is no result.
 fn inspect(
     cx: &mut Context<'_, '_>,
     target: Args<'_>,

@@ -28,9 +28,11 @@ type Tree<'h, 'c, 's> = tree::Tree<DocumentNodes<'h, 'c, 's>>;
 #[derive(Clone, Copy)]
 pub(super) enum JsonLoadScope<'v> {
     All,
-    /// The whole value inside its parent, because the command replaces or removes it.
+    /// The whole value is loaded as a child of its parent container, because the command replaces
+    /// or removes the value.
     Parent,
-    /// Only the value's type and length. The command may also append to it.
+    /// Loads only the value's type and length, which also allows the command to append to the
+    /// value.
     End,
     /// Only the member names of an object.
     Names,
@@ -38,7 +40,7 @@ pub(super) enum JsonLoadScope<'v> {
     Gap(i64),
     /// The array item nearest to this index.
     Item(i64),
-    /// No items are loaded, and saving the view trims the array to this index range.
+    /// Loads no array items. When the view is saved, the array is trimmed to this index range.
     Trim(i64, i64),
     /// The object members that this merge patch refers to.
     Patch(&'v Value),
@@ -135,8 +137,8 @@ impl<'p> DocumentView<'p> {
         new: Vec<u8>,
     ) -> CommandResult {
         match self.origin {
-            // Only the root can change its JSON type, in which case it was loaded whole and is
-            // replaced.
+            // Update in place unless the value's JSON type has changed. That can only happen to the
+            // root, in which case the whole document has been loaded and is replaced below.
             Some(it) if !it.places.is_empty() || new.first() == self.text.first() => {
                 document.update(cx, (it.container, it.places), &it.excerpt, (&self.text, &new))
             }
@@ -148,8 +150,8 @@ impl<'p> DocumentView<'p> {
     }
 }
 
-/// Returns whether the command can neither remove a container nor change its JSON type. `next` is
-/// the path step that follows the container.
+/// Returns whether the command is certain to leave a container in place with the same JSON type.
+/// `next` is the path step that follows the container.
 fn keeps_kind(
     kind: ContainerKind,
     next: Option<CandidateChildren<'_>>,
@@ -186,15 +188,16 @@ fn covered(
             )?;
             Loaded { text, ..empty(container) }
         }
-        // Load the whole object. A partial load that included every member could be written back in
-        // place of the object, so it would have to preserve the member order.
+        // Load the whole object. If a partial load happened to include every member, it could be
+        // written back as a replacement for the object. It would then have to preserve the order of
+        // the members.
         (CandidateChildren::Names(_), ContainerKind::Object) => return Ok(None),
         _ => empty(container),
     }))
 }
 
-/// Loads the part of the matched container that the command needs, or returns `None` if it needs
-/// all of it.
+/// Loads only the part of `container` that the command needs. Returns `None` if the command needs
+/// the whole container.
 fn needed(
     tree: &mut Tree<'_, '_, '_>,
     container: &Container,

@@ -220,8 +220,8 @@ fn lrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     cx.list(&args[1]).reply_with_range(start, stop, reply)
 }
 
-/// Parses the index argument. Returns `None` if it is invalid but the list does not exist, because
-/// Redis does not validate it in that case.
+/// Parses the index argument. If the index is invalid and the list does not exist, returns `None`
+/// instead of an error, because Redis does not validate the index for a missing list.
 fn parse_index(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result<Option<i64>, CommandError> {
     match parse_integer(&args[2]) {
         Err(_) if cx.list(&args[1]).len()? == 0 => Ok(None),

@@ -82,15 +82,16 @@ fn xread(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
         cx.work_budget().mark_non_blocking();
     }
     if request.keys.len() > 1 || request.timeout.is_some() {
-        // The command must not block if an entry already exists, even an uncommitted one.
+        // Include uncommitted writes, because the command must not block if an entry has been added
+        // but not yet committed.
         cx.enable_uncommitted_reads();
     }
     let mut reads = Vec::with_capacity(request.keys.len());
     for (key, id) in request.keys.iter().copied().zip(&request.ids) {
         let after = match StreamId::parse(id, 0) {
             // A single-key read with an explicit ID does not need to look up the key yet. With
-            // several keys the lookup is required, because a `WRONGTYPE` error must be reported
-            // before an invalid ID for a later key.
+            // several keys the lookup is required, because a `WRONGTYPE` error for one key takes
+            // precedence over an invalid ID given for a later key.
             Ok(after) if request.keys.len() == 1 && after != StreamId::MAX => after,
             _ => resolve_last_seen_id(cx, key, id)?,
         };
@@ -118,8 +119,8 @@ fn xread(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     Ok(())
 }
 
-/// Resolves an `XREAD` ID argument, including `$` and `+`, to the ID after which reading starts. A
-/// key of the wrong type is reported before an invalid ID.
+/// Resolves an `XREAD` ID argument, including `$` and `+`, to the ID after which reading starts. If
+/// the key has the wrong type and the ID is also invalid, the type error takes precedence.
 fn resolve_last_seen_id(
     cx: &mut Context<'_, '_>,
     key: &[u8],

@@ -67,8 +67,9 @@ pub(super) fn xreadgroup(
                 Some(0) => WaitCondition::Pending(group.into()),
                 _ => WaitCondition::Group(group.into()),
             });
-            // A timer is only needed with a minimum idle time. Otherwise an entry is claimable as
-            // soon as it becomes pending, and that write wakes the client.
+            // A retry timer is needed only if the minimum idle time is greater than zero.
+            // Otherwise, an entry can be claimed as soon as it becomes pending, and the write that
+            // makes it pending wakes the client.
             if let Some(pause) = pause.filter(|_| min_idle > Some(0)) {
                 let pause = Duration::from_millis(pause.max(SHORTEST_PAUSE) as u64);
                 cx.schedule_retry(pause, |timeout| request.with_timeout(args, timeout));

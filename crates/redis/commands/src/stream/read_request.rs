@@ -157,8 +157,8 @@ fn unbalanced(reader: ReadCommand) -> CommandError {
 
 /// Starts one stream's section of a multi-stream reply. The caller must write an array of entries
 /// next.
-pub(super) fn begin_stream_reply<'p>(parts: &'p mut ReplyItemBuffer<'_>, key: &[u8]) -> Reply<'p> {
-    let mut reply = parts.next_item();
+pub(super) fn begin_stream_reply<'p>(buffer: &'p mut ReplyItemBuffer<'_>, key: &[u8]) -> Reply<'p> {
+    let mut reply = buffer.next_item();
     if reply.protocol() == Protocol::Two {
         reply.array_header(2);
     }

@@ -221,9 +221,9 @@ impl WriteCondition<'_> {
 
 impl<'a> Comparison<'a> {
     /// Parses the condition of `DELEX`.
-    pub(crate) fn parse(name: &[u8], with: &'a [u8]) -> Option<Comparison<'a>> {
+    pub(crate) fn parse(name: &[u8], operand: &'a [u8]) -> Option<Comparison<'a>> {
         match Keyword::of(name) {
-            Some(Keyword::Compared(make)) => Some(make(with)),
+            Some(Keyword::Compared(make)) => Some(make(operand)),
             _ => None,
         }
     }

@@ -65,8 +65,8 @@ pub(crate) const COMMANDS: &[Command] = &[
 /// Returns the maximum length, in bytes, of a string that the current command may create.
 pub(crate) fn max_string_length(cx: &Context<'_, '_>) -> usize {
     let hot = cx.config().hot_settings();
-    // Replaying a backup or file builds long strings piece by piece, so trusted senders are exempt
-    // from the argument length limit for clients.
+    // Trusted senders are exempt from the argument length limit that applies to clients, because
+    // replaying a backup or a file builds long strings piece by piece.
     match cx.caller.sender.is_trusted() {
         true => hot.max_value_length(),
         false => hot.max_argument_length().min(hot.max_value_length()),

@@ -89,9 +89,10 @@ fn with_feed(test: impl FnOnce(&mut Client<'_>)) {
     });
 }
 
-/// Runs a command on the key `tree` and on a single-record copy of `before`, and replays the
-/// resulting replication commands on the key `replica`. Asserts that all three agree, and returns
-/// the new JSON text.
+/// Runs a command on two copies of the JSON document `before`: the one stored as a tree under the
+/// key `tree`, and one stored as a single record. The replication commands from the tree are then
+/// replayed on the key `replica`. Asserts that all three documents agree, and returns the new JSON
+/// text.
 fn compare(
     client: &mut Client<'_>,
     before: &str,

@@ -59,7 +59,8 @@ impl CollectionModel for Queue {
         Queue([long, "a".to_owned(), "b".to_owned()].into())
     }
 
-    /// Makes several changes in a row so that the cache is exercised before a rollback drops it.
+    /// Makes several changes in a row, so that the later ones use the state that the earlier ones
+    /// cached, before a rollback discards it.
     fn change(&mut self, client: &mut Client<'_>, random: &mut Rng) {
         (0..3).for_each(|_| self.change_once(client, random));
     }

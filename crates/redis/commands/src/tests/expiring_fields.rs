@@ -9,8 +9,8 @@ use aryavarth_types::elements::{CollectionPart, ElementRef};
 
 use super::client::with_client;
 
-/// Deletes the fields that have an expiration time directly from the store, as the server may do
-/// while a command is reading on another thread.
+/// Deletes all expiring fields directly from the store. The server may do the same while a command
+/// is reading on another thread.
 fn remove_expiring(data: &Data) {
     let mut batch = WriteBatch::new();
     for key in data.databases().elements_keyspace().range(..).keys() {

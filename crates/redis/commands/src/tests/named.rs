@@ -7,7 +7,8 @@ use super::client::{Client, with_client};
 /// Length in bytes of the key prefix that identifies an element's collection.
 const ID: usize = 12;
 
-/// Commands without their keys, and the number of records that each of them changes.
+/// Pairs of a command, with its key argument omitted, and the number of records that the command
+/// changes.
 const CHANGES: &[(&[&str], usize)] = &[
     (&["SADD", "a"], 0),
     (&["SADD", "new"], 1),

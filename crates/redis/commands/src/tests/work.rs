@@ -75,7 +75,7 @@ fn sets_are_combined_in_proportion_to_the_smallest_one() {
         check_reads(client, &commands);
         commit(client);
         check_reads(client, &commands);
-        // Change the sets and check the results with a mix of committed and uncommitted changes.
+        // Modify the sets, and check the results while some of the changes are still uncommitted.
         client.run(&["SREM", "large", "5"]);
         client.run(&["ZADD", "sorted", "1", "x"]);
         let changed = [("SINTER small large", "7"), ("ZINTER 2 sorted zsmall", "x 5 7")];
@@ -86,8 +86,8 @@ fn sets_are_combined_in_proportion_to_the_smallest_one() {
     });
 }
 
-/// Computing a set difference must scan each set at most once, and perform no more lookups in a set
-/// than it has members.
+/// Computing a set difference must scan each set at most once. The number of lookups in a set must
+/// not exceed that set's size.
 #[test]
 fn a_difference_reads_each_set_once() {
     with_client(|client, _| {

@@ -10,7 +10,7 @@ use crate::array::clamp_index;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CandidateChildren<'p> {
     Name(&'p str),
-    /// A single array element. The index equals the array's length if it is out of range.
+    /// A single array element. An out-of-range index is represented by the array's length.
     Index(usize),
     Names(Vec<&'p str>),
     Slice(Range<usize>),
@@ -19,16 +19,20 @@ pub enum CandidateChildren<'p> {
 }
 
 impl Path {
-    /// Returns which children the step at index `step` can match in a value with `length` children,
-    /// or `None` if the path has no such step.
-    pub fn candidate_children(&self, step: usize, length: usize) -> Option<CandidateChildren<'_>> {
-        let place = |index| clamp_index(index, length);
-        Some(match self.steps.get(step)? {
-            _ if step == 0 && references_root(&self.steps) => CandidateChildren::All,
+    /// Returns which children the step at index `step_index` can match in a value with
+    /// `child_count` children, or `None` if the path has no such step.
+    pub fn candidate_children(
+        &self,
+        step_index: usize,
+        child_count: usize,
+    ) -> Option<CandidateChildren<'_>> {
+        let place = |index| clamp_index(index, child_count);
+        Some(match self.steps.get(step_index)? {
+            _ if step_index == 0 && references_root(&self.steps) => CandidateChildren::All,
             PathStep::Name(name) => CandidateChildren::Name(name),
             PathStep::Index(index) => CandidateChildren::Index(place(*index)),
             PathStep::Slice { start, end, .. } => {
-                CandidateChildren::Slice(start.map_or(0, place)..end.map_or(length, place))
+                CandidateChildren::Slice(start.map_or(0, place)..end.map_or(child_count, place))
             }
             PathStep::Union(parts) => {
                 let names = parts
@@ -42,9 +46,10 @@ impl Path {
         })
     }
 
-    /// Returns the remainder of the path from `step` onwards, adjusted for an excerpt that contains
-    /// only the [children that this step can match](Path::candidate_children). The original text is
-    /// kept for error messages.
+    /// Returns the remainder of the path, starting at `step`. The result is meant for an excerpt of
+    /// the document that contains only the [children that this step can
+    /// match](Path::candidate_children), so the step's indexes are adjusted accordingly. The
+    /// original path text is kept for error messages.
     pub fn suffix_from(&self, step: usize) -> Path {
         let mut steps = self.steps[step..].to_vec();
         match steps.first_mut().filter(|_| !references_root(&self.steps)) {

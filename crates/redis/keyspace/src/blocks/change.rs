@@ -58,8 +58,8 @@ impl CommittedElements<'_> {
         change: ElementUpdate<'_>,
         edit: &mut BlockEdit,
     ) -> Result<()> {
-        // Even an element that gets a record of its own may split an existing block when it is
-        // added.
+        // Adding an element may split an existing block, even if the element itself is stored in a
+        // separate record.
         let may_meet_block = match change {
             ElementUpdate::Add(..) => blocks::supports_block_packing(key),
             ElementUpdate::Replace(_) | ElementUpdate::Remove => blocks::may_be_in_block(key),
@@ -165,8 +165,8 @@ impl<'b> ElementBlockReader<'b> {
             [((part, own.key), RangeEnd::End), ((&behind[..], &end[..]), RangeEnd::Start)]
         {
             let Some(other) = self.nearest(keys, from)?.filter(Record::is_block) else { continue };
-            // A neighbour with many more elements is probably too large to merge, so it is not
-            // worth reading.
+            // A neighbouring block with many more elements than this one is probably too large to
+            // merge, so it is not worth reading.
             if edit.records().is_empty() && other.elements() <= 3 * own.elements {
                 self.content(&other, |key, bytes| {
                     edit.clear();

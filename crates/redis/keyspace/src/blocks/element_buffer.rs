@@ -100,33 +100,34 @@ impl ElementBuffer {
     }
 
     #[inline]
-    pub fn get(&self, number: usize) -> Option<BufferedElement<'_>> {
-        Some(BufferedElement { bytes: &self.bytes, span: self.spans.get(number)? })
+    pub fn get(&self, index: usize) -> Option<BufferedElement<'_>> {
+        Some(BufferedElement { bytes: &self.bytes, span: self.spans.get(index)? })
     }
 
     pub fn iter(&self) -> impl Iterator<Item = BufferedElement<'_>> {
         self.spans.iter().map(|span| BufferedElement { bytes: &self.bytes, span })
     }
 
-    /// Returns a copy of the element at index `number`. A very long value is moved out instead,
+    /// Returns a copy of the element at `index`. A very long value is moved out instead,
     /// leaving only its key in the buffer.
-    pub fn take_element(&mut self, number: usize) -> Option<Element> {
-        let element = self.get(number)?;
+    pub fn take_element(&mut self, index: usize) -> Option<Element> {
+        let element = self.get(index)?;
         if element.value().len() < MAX_BUFFER_BYTES {
             return Some(element.to_element());
         }
-        // A value this long fills the buffer, so it must be the last thing stored in it.
+        // Take the buffer's allocation instead of copying the value. A value this long fills the
+        // buffer, so nothing can be stored after it.
         let key = element.key();
-        let span = &mut self.spans[number];
+        let span = &mut self.spans[index];
         span.end = span.value;
         let before = self.bytes.drain(..span.value as usize).collect();
         Some(Element { key, value: std::mem::replace(&mut self.bytes, before) })
     }
 
-    pub(super) fn reset(&mut self, elements: usize) {
+    pub(super) fn reset(&mut self, element_capacity: usize) {
         self.truncate_to(BufferMark::default());
-        self.spans.reserve(elements);
-        self.bytes.reserve((elements + 1) * USUAL_LENGTH);
+        self.spans.reserve(element_capacity);
+        self.bytes.reserve((element_capacity + 1) * USUAL_LENGTH);
     }
 
     pub(super) fn is_full(&self) -> bool {
@@ -167,27 +168,32 @@ impl ElementBuffer {
         self.spans.push(Span { start: (0, 0), middle, value, end, zeros: 0, arrival });
     }
 
-    /// Appends the block's elements at the indexes in `numbers`. `part` is the common prefix of
-    /// their keys.
-    pub(super) fn push_block(&mut self, part: &[u8], block: &Block<'_>, numbers: Range<usize>) {
+    /// Appends the block's elements at the indexes in `indexes`. `key_prefix` is the common prefix
+    /// of their keys.
+    pub(super) fn push_block(
+        &mut self,
+        key_prefix: &[u8],
+        block: &Block<'_>,
+        indexes: Range<usize>,
+    ) {
         let (prefix, zeros, width) = block.encoding_parameters();
-        let has_whole_names = zeros == 0 && part.len() + prefix.len() <= KEY_OVERHEAD;
+        let has_whole_names = zeros == 0 && key_prefix.len() + prefix.len() <= KEY_OVERHEAD;
         if !has_whole_names
-            && !(ElementRef { key: part, value: &[] }).belongs_to_part(CollectionPart::Items)
+            && !(ElementRef { key: key_prefix, value: &[] }).belongs_to_part(CollectionPart::Items)
         {
-            for element in block.iter_range(numbers) {
-                let middle = self.append(part);
+            for element in block.iter_range(indexes) {
+                let middle = self.append(key_prefix);
                 block.write_suffix(&element, &mut self.bytes);
                 self.end_element(middle, element.value, element.arrival);
             }
             return;
         }
-        let first = self.append(part);
+        let first = self.append(key_prefix);
         self.append(prefix);
-        let mut end = self.append(block.encoded_range(numbers.clone()));
+        let mut end = self.append(block.encoded_range(indexes.clone()));
         let start = (first, end);
         let zeros = zeros as u8;
-        self.spans.extend(block.iter_range(numbers).map(|element| {
+        self.spans.extend(block.iter_range(indexes).map(|element| {
             let middle = end + width as u32;
             let value = middle + element.middle.len() as u32;
             end = value + element.value.len() as u32;

@@ -1,7 +1,7 @@
 //! Counts the elements of a range, and selects elements by rank or at random.
 //!
-//! The store's index keeps sums of the element counts of its records. A command corrects these sums
-//! for the records that have uncommitted changes:
+//! A record can hold several elements, and the store's index maintains sums of these per-record
+//! counts. A command adjusts the sums to account for records with uncommitted changes:
 //!
 //! ```text
 //!  store       9   7   8       6      elements of each record; the index has their sums
@@ -94,8 +94,9 @@ impl<'b> ElementBlockReader<'b> {
         Ok(found)
     }
 
-    /// Returns the record that contains the element at `rank`, and the element's index in it.
-    /// `rank` includes the stored elements that precede the range.
+    /// Returns the record that contains the element at `rank`, and the element's index within that
+    /// record. `rank` is not relative to the key range being read: it also counts all stored
+    /// elements before that range.
     fn find_rank(
         &self,
         rank: u64,

@@ -159,7 +159,8 @@ fn run(seed: u64) {
     let mut subject = Subject::new();
     let mut random = Rng::with_seed(seed);
     let mut applied = None;
-    // With the longest of these common prefixes, the index alone cannot distinguish the keys.
+    // All keys share a prefix whose length depends on the seed. With the longest prefix, the index
+    // cannot distinguish the keys without reading their records.
     let id = subject.id;
     let start = vec![7; [0, 6, 20][seed as usize % 3]];
     let numbers = 20 << (seed % 4);

@@ -94,12 +94,15 @@ impl ChangeStream {
         })
     }
 
-    pub(crate) fn open_keyspace(store: &KvStore, keep: Duration) -> aryavarth::Result<Keyspace> {
+    pub(crate) fn open_keyspace(
+        store: &KvStore,
+        retention: Duration,
+    ) -> aryavarth::Result<Keyspace> {
         let keyspace =
             store.keyspace_with_number(CHANGES.number, CHANGES.name, Keyspace::ordered())?;
         if keyspace.number() != CHANGES.number {
             let allowed = format!("0s, as an application has the keyspace `{}`", CHANGES.name);
-            let value = format!("{keep:?}");
+            let value = format!("{retention:?}");
             return Err(aryavarth::Error::InvalidOption { name: "changes-keep", value, allowed });
         }
         Ok(keyspace)

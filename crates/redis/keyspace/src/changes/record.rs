@@ -76,7 +76,8 @@ pub struct ReplicationSpan<'s> {
     pub(super) is_transaction: bool,
     /// Whether the span contains data changes rather than only messages. Stored as flag value 2.
     pub has_changes: bool,
-    /// Whether the span sets expiration times on hash fields. Stored as flag value 4.
+    /// Whether this span of the replication stream sets expiration times on hash fields. Stored as
+    /// flag value 4.
     pub has_field_deadlines: bool,
     pub(super) own: &'s [u8],
 }

@@ -1,4 +1,5 @@
-//! Appends to each batch the change stream records that describe its writes.
+//! Creates the change stream records that describe a batch's writes, and appends them to that
+//! batch.
 
 use std::borrow::Cow;
 use std::sync::atomic::Ordering;
@@ -100,9 +101,9 @@ impl ChangeStream {
             .and_then(ChangeStreamHead::decode))
     }
 
-    /// Returns two batches that bracket a change made outside of any batch. Commit the first before
-    /// the change, and the second after it, together with the change's description. A crash between
-    /// the two interrupts the stream.
+    /// Returns two marker batches for a change that is not made through a write batch. Commit the
+    /// first one before making the change. Commit the second one afterwards, together with the
+    /// change's description. A crash between the two commits leaves a gap in the change stream.
     ///
     /// # Errors
     /// Fails if the stream's head cannot be read.
@@ -236,8 +237,9 @@ fn asks_for_head(batch: &WriteBatch, shard: ShardId) -> bool {
     leading_head(batch, shard) == Some(WriteEffect::Remove)
 }
 
-/// Returns the write that restores the stream's head, if `batch` is the second of the
-/// [bracketing batches](ChangeStream::unbatched_change_markers).
+/// If `batch` is the second of the two [batches that bracket a
+/// change](ChangeStream::unbatched_change_markers), returns its write that restores the head record
+/// of the change stream.
 fn restored_head(batch: &WriteBatch, shard: ShardId) -> Option<WriteEffect<'_>> {
     leading_head(batch, shard).filter(|effect| *effect != WriteEffect::Remove)
 }

@@ -64,8 +64,8 @@ pub fn overwrite_commands(
     Some(commands)
 }
 
-/// Returns the number of bytes that the commands from [`overwrite_commands`] spend on repeating the
-/// key.
+/// Returns how many extra bytes the commands from [`overwrite_commands`] need because each of them
+/// repeats the key.
 pub(crate) fn repeated_key_overhead(store: &KvStore, key: &[u8], effect: WriteEffect<'_>) -> usize {
     match effect {
         WriteEffect::Set { value, tag, .. } if tag == ValueType::Hash.tag() => {
@@ -101,7 +101,8 @@ pub fn field_deadline_commands<'f>(
 /// [`field_deadline_commands`].
 pub fn has_field_deadlines(commands: &EncodedCommands) -> bool {
     let mut has_any = false;
-    // `HPEXPIREAT` always follows the command that writes the fields, so it never appears alone.
+    // A single command need not be checked, because `HPEXPIREAT` always follows the command that
+    // writes the fields.
     if commands.count > 1 {
         EncodedCommands::for_each_command(&commands.packed, |words, _| {
             has_any |= words.matches_keyword(0, "HPEXPIREAT")
@@ -152,7 +153,8 @@ fn without_field_deadlines(
 /// Returns the command that replaces a replica's whole catalog of functions and indexes. The
 /// replica may be a Redis server.
 pub fn restore_catalog_command(entries: &[catalog::CatalogEntry]) -> Command {
-    // `FUNCTION FLUSH` would keep the definitions of search indexes.
+    // Use `FUNCTION RESTORE` with the `FLUSH` policy, because `FUNCTION FLUSH` would not remove the
+    // search index definitions.
     cmd("FUNCTION").arg("RESTORE").arg(aryavarth_types::rdb::encode_functions(entries)).arg("FLUSH")
 }
 

@@ -1,9 +1,9 @@
 //! Presents the change stream to Redis replicas as a replication stream.
 //!
 //! A replica tracks its progress as a byte offset, whereas the change stream is addressed by
-//! position. Each batch therefore stores a span that maps its range of offsets to its positions, so
-//! that a reconnecting replica can be sent exactly the bytes it missed. A span also holds commands
-//! that only replicas receive, such as `PING`.
+//! position. Each batch therefore stores a span, which maps the batch's byte offsets to its change
+//! stream positions, so that a reconnecting replica can be sent exactly the bytes it missed. A span
+//! also holds commands that only replicas receive, such as `PING`.
 //!
 //! ```text
 //!  offsets     1    15               120    134             200
@@ -37,7 +37,8 @@ use super::{ChangeStream, ChangeStreamPosition, records};
 
 /// The shard whose changes are replicated. Only single-shard servers can have Redis replicas.
 const SHARD: ShardId = ShardId(1);
-/// Maximum size of the replica-only commands stored directly in a span, in bytes.
+/// Maximum size in bytes of the commands that are stored inline in a span of the replication
+/// stream. These are the commands that are sent only to replicas.
 const MAX_INLINE_BYTES: usize = 16 << 20;
 /// Number of leading digits shared by all replication IDs that one process generates.
 const SHARED_DIGITS: usize = 24;
@@ -49,9 +50,9 @@ pub(super) struct ReplicationIdGenerator {
 }
 
 impl ReplicationIdGenerator {
-    pub fn new(random: &str) -> ReplicationIdGenerator {
+    pub fn new(random_prefix: &str) -> ReplicationIdGenerator {
         ReplicationIdGenerator {
-            prefix: format!("{random:0<SHARED_DIGITS$.SHARED_DIGITS$}"),
+            prefix: format!("{random_prefix:0<SHARED_DIGITS$.SHARED_DIGITS$}"),
             count: AtomicU64::new(0),
         }
     }
@@ -72,9 +73,9 @@ pub struct ReplaySummary {
 }
 
 impl ChangeStream {
-    /// Records a batch's section of the replication stream by appending it to `added`, and returns
-    /// the new replication cursor. `added` already holds the batch's change records up to position
-    /// `last`.
+    /// Appends a span to `added`, and returns the new replication cursor. A span records which
+    /// section of the replication stream a batch occupies. `added` must already hold the batch's
+    /// change records up to position `last`.
     pub(super) fn add_replication_span(
         &self,
         before: ChangeStreamHead,
@@ -128,8 +129,8 @@ impl ChangeStream {
         Ok(last.and_then(|it| it.key.last_chunk().copied()).map_or(0, u64::from_be_bytes))
     }
 
-    /// Returns the replication cursor after the last committed span, or `None` if spans are not
-    /// being recorded.
+    /// Returns the cursor at the end of the committed part of the replication stream, or `None` if
+    /// that stream is not being persisted.
     ///
     /// # Errors
     /// Fails if the stream's head cannot be read.
@@ -167,7 +168,7 @@ impl ChangeStream {
                 return Err(missing());
             }
             // Accept the replica's replication ID even if it first appears later in the stream,
-            // because an ID also covers the history before it.
+            // because a new ID also covers the history from before it was introduced.
             is_known |= span.id == id;
             if span.offsets.end > offsets.start {
                 has_field_deadlines |= span.has_field_deadlines;
@@ -180,7 +181,8 @@ impl ChangeStream {
         is_known.then_some(ReplaySummary { has_field_deadlines }).ok_or_else(other_history)
     }
 
-    /// Writes the bytes of a span that follow the offset `from`.
+    /// Writes one span of the replication stream to `to`, skipping any bytes before the replication
+    /// offset `from`.
     fn replay_span(
         &self,
         span: &ReplicationSpan<'_>,

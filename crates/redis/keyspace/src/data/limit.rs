@@ -22,8 +22,8 @@ impl Data {
     }
 
     /// Updates the limits derived from the machine's available memory and disk space.
-    pub fn set_machine_limits(&self, room: MachineLimits) {
-        self.limit.set_machine_limits(self, room);
+    pub fn set_machine_limits(&self, limits: MachineLimits) {
+        self.limit.set_machine_limits(self, limits);
     }
 
     /// Returns the size of the index in entries. Records of large collections use more memory, so
@@ -51,7 +51,8 @@ impl Data {
         self.limit.is_index_over_hard_limit(self)
     }
 
-    /// Returns the number of entries above which the index [overflows](Data::is_index_over_hard_limit).
+    /// Returns the number of entries above which the index
+    /// [overflows](Data::is_index_over_hard_limit).
     pub fn index_hard_limit(&self) -> u64 {
         self.limit.index_hard_limit()
     }
@@ -75,9 +76,9 @@ impl Data {
         self.store.is_throttling_writes()
     }
 
-    /// When the store's files are kept in memory, asks the store to free enough for a write of
-    /// `bytes` bytes. Returns `true` if the write should wait, because it would be rejected right
-    /// now.
+    /// When the store's files are kept in memory, asks the store to free enough memory for a write
+    /// of `bytes` bytes. Returns `true` if the write should wait, because it would be rejected
+    /// right now.
     #[cold]
     pub fn request_memory_for_write(&self, bytes: usize) -> bool {
         let copies = CHARGED_COPIES_PER_WRITE
@@ -90,17 +91,17 @@ impl Data {
     /// waiting for eviction.
     pub fn write_stall_eviction_progress(&self) -> Option<u64> {
         let steps = self.eviction.steps.get()?.load(std::sync::atomic::Ordering::Relaxed);
-        // Without `maxmemory`, nothing is evicted, so delayed writes must be waiting for
-        // compaction.
+        // Without `maxmemory`, nothing is evicted. Any delayed writes are then waiting for
+        // compaction rather than for eviction.
         (self.write_admission() == WriteAdmission::Waiting && self.eviction.has_limit_to_enforce())
             .then_some(steps)
     }
 
-    /// Rechecks the free disk space before a command runs, if necessary. `stores` returns whether
-    /// the command may add data.
+    /// Rechecks the free disk space before a command runs, if necessary. `may_add_data` returns
+    /// whether the command may add data.
     #[inline]
-    pub fn recheck_disk_space(&self, stores: impl FnOnce() -> bool) {
-        if self.limit.monitors_disk_space() && stores() {
+    pub fn recheck_disk_space(&self, may_add_data: impl FnOnce() -> bool) {
+        if self.limit.monitors_disk_space() && may_add_data() {
             self.limit.check_disk_space(self);
         }
     }
@@ -131,8 +132,8 @@ impl Data {
     /// Returns whether a command that adds data is allowed, delayed or rejected, given its arrival
     /// time on the monotonic clock.
     #[inline]
-    pub fn write_admission_at(&self, arrived: Duration) -> WriteAdmission {
-        self.limit.write_admission_at(self, arrived)
+    pub fn write_admission_at(&self, arrival_time: Duration) -> WriteAdmission {
+        self.limit.write_admission_at(self, arrival_time)
     }
 
     /// Returns whether commands that add data are currently rejected.

@@ -34,8 +34,11 @@ impl Data {
     /// Returns the write queue for the key that the closure yields, or the first queue if it yields
     /// none. The closure is not called if there is only one queue.
     #[inline]
-    pub fn queue_for_optional_key<'k>(&self, key: impl FnOnce() -> Option<&'k [u8]>) -> QueueId {
-        self.write_queues.queue_for_optional_key(key)
+    pub fn queue_for_optional_key<'k>(
+        &self,
+        get_key: impl FnOnce() -> Option<&'k [u8]>,
+    ) -> QueueId {
+        self.write_queues.queue_for_optional_key(get_key)
     }
 
     /// Returns whether there are several write queues, so that a shard split may move a key between

@@ -23,7 +23,8 @@ impl Data {
         self.store.now()
     }
 
-    /// Returns the expiry clock, which loads and replicas use to postpone key expiration.
+    /// Returns the expiry clock. The server holds this clock back to postpone key expiration while
+    /// it is loading data or acting as a replica.
     #[inline]
     pub fn expiry_clock(&self) -> &ExpiryClock {
         self.store.clock()
@@ -88,8 +89,8 @@ impl Data {
         aryavarth_base::heap::run_unmetered(|| self.store.fetch_missed_records(misses));
     }
 
-    /// Loads the missed records of several commands using direct I/O. Any that remain must be
-    /// loaded with [`Data::load_cache_misses`].
+    /// Uses direct I/O to load the records that several commands failed to find in the cache. Any
+    /// records that are still missing afterwards must be loaded with [`Data::load_cache_misses`].
     pub fn load_cache_misses_direct_io<'m>(
         &self,
         misses: impl IntoIterator<Item = &'m mut CacheMisses>,

@@ -1,5 +1,5 @@
-//! Moves each database into the keyspace with its own number, before a standalone store is
-//! converted for use in a cluster.
+//! Moves each database back into the keyspace whose number matches the database number. This is
+//! done before a standalone store is converted for use in a cluster.
 //!
 //! On a standalone server, `SWAPDB` only swaps the names of two keyspaces, so their numbers no
 //! longer match their databases. Moving `db1` back takes three steps:
@@ -32,7 +32,7 @@ const STEP: usize = 256;
 const BATCH_BYTES: u64 = 4 << 20;
 
 /// Moves each database that a cluster uses into the keyspace whose number matches the database
-/// number. Numbers taken by an application's keyspaces are left alone.
+/// number. A keyspace number is skipped if an application's own keyspace already uses it.
 ///
 /// # Errors
 /// Fails if the store cannot be written, or if a database that must move contains a corrupt record.
@@ -77,14 +77,16 @@ fn is_of_database(name: &str) -> bool {
     Database(number.unwrap_or(0)).keyspace_name() == name
 }
 
-/// Returns the keyspace names of the databases that have a `moving-` keyspace.
+/// Returns the keyspace names of the databases for which a keyspace with the `moving-` prefix
+/// exists.
 fn moving_databases(store: &KvStore) -> Vec<String> {
     let all = store.keyspaces_with_estimated_len();
     let names = all.iter().filter_map(|keyspace| keyspace.name.strip_prefix(MOVING));
     names.filter(|name| is_of_database(name)).map(str::to_owned).collect()
 }
 
-/// Returns the name of the server-owned keyspace that currently occupies the number of `database`.
+/// Finds the server-owned keyspace that currently has the keyspace number meant for `database`, and
+/// returns its name.
 fn holder_of(store: &KvStore, database: Database) -> Result<Option<String>> {
     for name in store.keyspaces_with_estimated_len().into_iter().map(|keyspace| keyspace.name) {
         if is_of_database(name.strip_prefix(MOVING).unwrap_or(&name))
@@ -96,10 +98,11 @@ fn holder_of(store: &KvStore, database: Database) -> Result<Option<String>> {
     Ok(None)
 }
 
-/// Moves a database into its `moving-` keyspace, and returns the new name of the vacated keyspace.
+/// Moves the keys of a database into the keyspace that is created with the `moving-` prefix,
+/// swapping the names of the two keyspaces. Returns the new name of the vacated keyspace.
 fn move_database(store: &KvStore, name: &str) -> Result<String> {
-    // Check for corruption first, because a corrupt record would make this move fail, and every
-    // later startup with it.
+    // Check for corruption before starting the move. Once the move has started, a corrupt record
+    // would cause it to fail, and every later startup would then fail as well.
     each_key(&open(store, name)?, |_| Ok(()))?;
     let moving = format!("{MOVING}{name}");
     open(store, &moving)?;
@@ -160,8 +163,8 @@ mod tests {
     use crate::databases::Databases;
 
     const COUNT: u16 = 20;
-    /// Swaps that rotate three databases, and exchange a fourth with one whose number is too high
-    /// for a cluster.
+    /// The pairs of databases to swap. The first two swaps rotate databases 0, 1 and 2. The third
+    /// involves database 17, whose number is too high for a cluster.
     const SWAPS: [(u16, u16); 3] = [(0, 1), (1, 2), (3, 17)];
     /// Pairs each non-empty database with the database in which its keys were originally written.
     const ORIGINS: [(u16, u16); 5] = [(0, 1), (1, 2), (2, 0), (3, 17), (17, 3)];

@@ -71,8 +71,8 @@ pub struct AccessPeriod {
     pub last_version: Sequence,
 }
 
-/// The Redis LFU counter value that each 5-bit mark represents. A new key starts at the first
-/// value.
+/// Maps each 5-bit access mark, which the index stores per key, to the Redis LFU counter value that
+/// it represents. A new key starts at the first value.
 const COUNTERS: [u8; MARKS] = [
     5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 17, 19, 21, 24, 27, 30, 34, 38, 43, 48, 54, 61, 69, 78,
     88, 100, 120, 145, 175, 210, 255,
@@ -137,8 +137,8 @@ impl AccessTracker {
     }
 
     /// Switches the tracking mode, discarding all existing access marks if it changes.
-    pub fn set_tracking_mode(&self, kept: AccessTrackingMode, store: &KvStore) {
-        if self.tracking_mode() == kept {
+    pub fn set_tracking_mode(&self, mode: AccessTrackingMode, store: &KvStore) {
+        if self.tracking_mode() == mode {
             return;
         }
         self.kept.store(AccessTrackingMode::Nothing as u8, Ordering::Relaxed);
@@ -147,8 +147,8 @@ impl AccessTracker {
         *history = History::default();
         let now = clock::monotonic_now();
         history.writes.add(now, store.last_version());
-        history.next_pass = now + kept.interval();
-        self.kept.store(kept as u8, Ordering::Relaxed);
+        history.next_pass = now + mode.interval();
+        self.kept.store(mode as u8, Ordering::Relaxed);
     }
 
     /// Ages the per-key access statistics if enough time has passed. Called several times per
@@ -182,9 +182,9 @@ impl AccessTracker {
         history.next_pass = now + self.tracking_mode().interval().max(took * PASS_SHARE);
     }
 
-    /// Estimates the time since a key with this mark and version was last read or written.
-    /// Precision decreases with age: the estimate may be up to 75% too short, but is never too
-    /// long.
+    /// Estimates the time since a key with this access-tracking mark and this version was last read
+    /// or written. Precision decreases with age: the estimate may be up to 75% too short, but is
+    /// never too long.
     pub fn idle_time(&self, mark: u8, version: Sequence) -> Duration {
         if version == Sequence(0) {
             // Version 0 means that the key's last write has not been committed yet.
@@ -202,7 +202,8 @@ impl AccessTracker {
         })
     }
 
-    /// Returns the access period that each mark represents.
+    /// Returns a table that maps each value of a key's access mark to the time period that it
+    /// represents.
     pub fn access_periods(&self, store: &KvStore) -> [AccessPeriod; MARKS] {
         let history = self.history.lock();
         let mut moments = [AccessPeriod::default(); MARKS];
@@ -223,9 +224,10 @@ impl History {
     /// Starts a new time interval for LRU tracking. This renumbers the past intervals, so it
     /// returns a table that maps each key's old access mark to its new one.
     fn begin_period(&mut self, now: Duration, last_version: Sequence) -> [u8; MARKS] {
-        // Past time intervals are numbered downwards from 30, newest first. If adding this interval
-        // drops an older one, the dropped interval's keys are merged into the next newer one, and
-        // the intervals before it keep their numbers.
+        // Past intervals are numbered downwards from 30, newest first, so adding an interval
+        // normally decrements every number. It may also cause an old interval to be dropped. The
+        // keys of the dropped interval then join the next newer interval, and all older intervals
+        // keep their numbers.
         let last_kept = self.moments.add(now, last_version).map_or(0, |dropped| dropped as u8 + 1);
         std::array::from_fn(|mark| {
             let moment = mark as u8;
@@ -250,9 +252,9 @@ fn incremented_mark(mark: u8) -> u8 {
     mark as u8 + u8::from(fastrand::u32(..uses) == 0)
 }
 
-/// Returns a table that maps each LFU mark to its value after decay step number `time`. Adjacent
-/// marks can stand for counters that are `n` apart, in which case the higher mark decays only on
-/// every `n`th step.
+/// Returns a table that maps each LFU mark to its value after decay step number `time`. A mark is a
+/// compact encoding of an LFU counter. If two adjacent marks represent counters that differ by `n`,
+/// the higher mark is decremented only on every `n`th step.
 fn decayed_marks(time: u64) -> [u8; MARKS] {
     std::array::from_fn(|mark| {
         let Some(lower) = mark.checked_sub(1) else { return 0 };

@@ -15,9 +15,14 @@ pub struct DataAmount {
 }
 
 impl DataAmount {
-    /// Estimates the amount for a value of `counted` bytes that is stored in `records` records.
-    pub fn estimate(counted: u64, records: u64) -> DataAmount {
-        DataAmount { counted, records, logged: counted + records * RECORD_OVERHEAD }
+    /// Estimates the `DataAmount` of a value that has a size of `value_bytes` bytes and is stored
+    /// in `records` records.
+    pub fn estimate(value_bytes: u64, records: u64) -> DataAmount {
+        DataAmount {
+            counted: value_bytes,
+            records,
+            logged: value_bytes + records * RECORD_OVERHEAD,
+        }
     }
 
     pub fn is_zero(self) -> bool {

@@ -28,10 +28,11 @@ use crate::scope::KeyScope;
 const RECORDS: usize = 4096;
 /// Maximum number of eviction candidates, and of sampled ranks, that one pass over the log retains.
 const MAX_CANDIDATES: usize = 4096;
-/// Each pass over the log selects one in this many keys as victims.
+/// Each pass over the log selects `1 / SHARE` of the keys for eviction.
 const SHARE: usize = 8;
-/// Keys selected for eviction are discarded after this many times the duration of the scan that
-/// found them, because better candidates may have been written since.
+/// How long a list of eviction candidates stays valid, as a multiple of the time that it took to
+/// find them. After that, the list is discarded, because keys written in the meantime may be better
+/// candidates.
 const LIFETIME: u32 = 4;
 
 /// A candidate for eviction. Candidates are ordered by rank.
@@ -45,7 +46,8 @@ pub struct EvictionCandidate {
     pub usage: u64,
 }
 
-/// Whether a step of the victim search stopped within the log or reached its end.
+/// Whether one step of the search for keys to evict stopped partway through the log or reached its
+/// end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VictimScanStep {
     Within,
@@ -72,7 +74,8 @@ pub struct VictimScan {
     outdated_at: Duration,
     /// Total time spent on the previous pass over the log.
     round_time: Duration,
-    /// The rank threshold below which a key becomes a victim as soon as it is found.
+    /// A key whose eviction rank is below this threshold is selected for eviction as soon as the
+    /// scan finds it.
     bound: Option<EvictionRank>,
     round: Round,
 }
@@ -108,8 +111,8 @@ impl Round {
     /// Finishes a scan of the log, and returns the rank threshold for the next scan and the keys to
     /// evict.
     ///
-    /// The number of keys doubles for each preceding scan that evicted nothing, because the
-    /// lowest-ranked keys may be constantly locked or rewritten.
+    /// The lowest-ranked keys cannot be evicted if they are constantly locked or rewritten. The
+    /// number of keys returned therefore doubles for each preceding scan that evicted nothing.
     fn end(mut self, barren_rounds: u32) -> (Option<EvictionRank>, Vec<EvictionCandidate>) {
         let wanted = self.keys.div_ceil(SHARE);
         let bound = (wanted > MAX_CANDIDATES)
@@ -130,7 +133,7 @@ impl VictimScan {
         !self.victims.is_empty()
     }
 
-    /// Returns victims that cannot be evicted right now to the front of the queue.
+    /// Puts victims that cannot be evicted right now back at the front of the queue.
     pub fn requeue_victims(&mut self, victims: impl DoubleEndedIterator<Item = EvictionCandidate>) {
         victims.rev().for_each(|victim| self.victims.push_front(victim));
     }
@@ -226,8 +229,8 @@ impl VictimScan {
 fn rank(data: &Data, ranking: &EvictionRanker, record: &CurrentRecord) -> Option<EvictionRank> {
     let mut written = record.version;
     let mut deadline = record.expires_at;
-    // A hash's record also has a deadline when all its fields expire, so read the deadline of the
-    // key itself.
+    // The record of a hash can have a deadline merely because all of its fields expire, so read the
+    // deadline of the key itself.
     if is_root(record.tag)
         || (ranking.evicts_only_volatile_keys() && record.tag == ValueType::Hash.tag())
     {

@@ -38,8 +38,8 @@ use crate::eviction::volume::{self, DiskSpaceShortage};
 const MARGIN: u64 = 32;
 /// The index overflows when it exceeds its limit by more than `1 / OVERFLOW` of that limit.
 const OVERFLOW: u64 = 4;
-/// Maximum time that writes wait for the dataset's size to be measured for the first time, if it
-/// may exceed its limit.
+/// Maximum time that writes wait for the first measurement of the dataset's size. They only wait if
+/// the dataset might exceed its limit.
 const FIRST_COUNT: Duration = Duration::from_secs(1);
 
 /// Whether commands that add data are allowed, delayed or rejected.
@@ -66,10 +66,10 @@ pub struct DataLimit {
     /// limits.
     index_room: AtomicU64,
     watches_volume: AtomicBool,
-    /// Whether, at the last check, the live data was within `maxmemory` but exceeded the memory
-    /// available for the store's in-memory files.
+    /// Whether the last check found that the live data exceeded the memory available for the
+    /// store's in-memory files, even though it was below `maxmemory`.
     files_fill_memory: AtomicBool,
-    /// The most recent search that found nothing to evict, if it still applies.
+    /// The most recent search that found no key to evict, if that result is still valid.
     searched: Mutex<Option<FailedEvictionSearch>>,
     /// The monotonic time at which the dataset went over its limit, in microseconds. The value is
     /// offset by 1, so that zero can mean that the dataset is within the limit.
@@ -102,7 +102,7 @@ impl Limit {
     }
 }
 
-/// A search of all keys that found nothing to evict.
+/// Describes a search that examined all keys and found none to evict.
 #[derive(Clone, Copy, Debug)]
 pub struct FailedEvictionSearch {
     /// The monotonic time at which the search began.
@@ -168,8 +168,8 @@ impl DataLimit {
         }
     }
 
-    /// Publishes the admission decision, and wakes waiting commands if it has changed. The caller
-    /// must hold the `limit` lock.
+    /// Sets whether writes are admitted, and wakes the waiting commands if that has changed. The
+    /// caller must hold the `limit` lock.
     fn set_write_admission(&self, data: &Data, storing: WriteAdmission) {
         let before = self.write_admission();
         self.storing.store(storing as u8, Ordering::Relaxed);
@@ -185,8 +185,8 @@ impl DataLimit {
         data.host.wake_workers();
     }
 
-    /// Clears the record of a fruitless search once keys have been evicted, so that writes are no
-    /// longer rejected.
+    /// Forgets that an earlier search found no keys to evict, so that writes are no longer
+    /// rejected. Called once keys have been evicted.
     pub(crate) fn clear_failed_eviction_search(&self) {
         *self.searched.lock() = None;
     }
@@ -218,8 +218,8 @@ impl DataLimit {
         (Duration::from_micros(current), Duration::from_micros(total))
     }
 
-    /// Resets the total time spent over the limit. If the dataset is over the limit now, the time
-    /// since it went over still counts.
+    /// Resets the total time that the dataset has spent over its limit. If the dataset is currently
+    /// over the limit, the ongoing period is still counted from its start.
     pub fn reset_time_over_limit(&self) {
         self.exceeded_before.store(0, Ordering::Relaxed);
     }
@@ -231,13 +231,13 @@ impl DataLimit {
     }
 
     /// Updates the limits derived from the machine's available memory and disk space.
-    pub fn set_machine_limits(&self, data: &Data, room: MachineLimits) {
+    pub fn set_machine_limits(&self, data: &Data, limits: MachineLimits) {
         let mut limit = self.limit.lock();
-        if std::mem::replace(&mut limit.room, room).is_in_memory() != room.is_in_memory() {
+        if std::mem::replace(&mut limit.room, limits).is_in_memory() != limits.is_in_memory() {
             data.store.set_aggressive_compaction(limit.saves_space());
         }
         drop(limit);
-        self.index_room.store(room.records.unwrap_or(u64::MAX), Ordering::Relaxed);
+        self.index_room.store(limits.records.unwrap_or(u64::MAX), Ordering::Relaxed);
         self.check_limits(data);
     }
 
@@ -246,7 +246,8 @@ impl DataLimit {
         self.index_room.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the index is so far above its limit that no writer may add to it.
+    /// Returns whether the index has exceeded its hard limit, above which no writer may add
+    /// entries.
     pub fn is_index_over_hard_limit(&self, data: &Data) -> bool {
         data.index_entry_count() > self.index_hard_limit()
     }
@@ -299,7 +300,7 @@ impl DataLimit {
         let is_index_full = excess.records > 0;
         if evicts && data.may_have_change_stream() {
             // The change stream uses capacity too, but cannot be evicted. Evict keys to make room
-            // for it, but always leave them at least half of the capacity.
+            // for it, but always let the keys keep at least half of the capacity.
             let spare = DataAmount::estimate(size.counted, records_of_keys(data))
                 .excess_over(allowed.fraction(1, 2));
             excess.records = excess.records.min(spare.records);
@@ -310,8 +311,8 @@ impl DataLimit {
             self.clear_failed_eviction_search();
         }
         let can_evict = evicts && self.last_failed_eviction_search().is_none();
-        // This limit applies only to in-memory files. On a real disk, writes continue until the
-        // disk is full.
+        // Exceeding the log size limit causes writes to be rejected only if the files are in
+        // memory. On a real disk, writes continue until the disk is full.
         let files_fill_memory = limit.room.is_in_memory() && excess.logged > 0;
         self.files_fill_memory.store(files_fill_memory && excess.counted == 0, Ordering::Relaxed);
         let is_refused = !can_evict && (excess.counted > 0 || files_fill_memory)
@@ -345,16 +346,16 @@ impl DataLimit {
 
     /// Returns whether a command that adds data is allowed, delayed or rejected, given its arrival
     /// time on the monotonic clock.
-    pub fn write_admission_at(&self, data: &Data, arrived: Duration) -> WriteAdmission {
+    pub fn write_admission_at(&self, data: &Data, arrived_at: Duration) -> WriteAdmission {
         match self.write_admission() {
-            WriteAdmission::Refused if !self.refuses(data, arrived) => WriteAdmission::Waiting,
+            WriteAdmission::Refused if !self.refuses(data, arrived_at) => WriteAdmission::Waiting,
             storing => storing,
         }
     }
 
     /// Returns whether a command that arrived at the given monotonic time must be rejected because
-    /// nothing can be evicted. If keys have changed since the last search, the command waits for a
-    /// new search instead.
+    /// nothing can be evicted. If keys have changed since the last search for keys to evict, the
+    /// command waits for a new search instead.
     fn refuses(&self, data: &Data, arrived: Duration) -> bool {
         let is_cache = data.config.snapshot().is_cache();
         let is_stream_too_long =

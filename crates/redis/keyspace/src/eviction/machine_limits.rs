@@ -20,14 +20,16 @@ pub struct MachineLimits {
     pub log: Option<LogSizeLimit>,
 }
 
-/// The maximum bytes of live records, and the resource that limits them.
+/// A limit on the total size of live records, in bytes. The variant identifies the resource that
+/// imposes the limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogSizeLimit {
     /// The log is limited by disk space. With eviction enabled, keys are evicted above this size.
     /// Otherwise writes are accepted until the disk is full.
     Volume(u64),
-    /// The store's files are kept in memory, so this size acts like `maxmemory`. Above it, keys are
-    /// evicted if eviction is enabled, and commands that add data are rejected otherwise.
+    /// The store's files are kept in memory, so this size acts like `maxmemory`. When it is
+    /// exceeded, keys are evicted. If eviction is disabled, commands that add data are rejected
+    /// instead.
     Memory(u64),
 }
 
@@ -39,9 +41,9 @@ impl MachineLimits {
 
     /// Returns the maximum total size of live records in bytes, or `None` if no limit applies. A
     /// disk space limit applies only if the server evicts keys.
-    pub fn max_live_bytes(self, evicts: bool) -> Option<u64> {
+    pub fn max_live_bytes(self, eviction_enabled: bool) -> Option<u64> {
         match self.log? {
-            LogSizeLimit::Volume(bytes) => evicts.then_some(bytes),
+            LogSizeLimit::Volume(bytes) => eviction_enabled.then_some(bytes),
             LogSizeLimit::Memory(bytes) => Some(bytes),
         }
     }

@@ -66,8 +66,8 @@ const MAX_FRUITLESS_ROUNDS: u32 = 10;
 /// Number of fruitless passes over the log after which the next pass is delayed, to let in-flight
 /// writes complete.
 const QUICK_ROUNDS: u32 = 2;
-/// How long commands wait for other nodes to evict, when all evictable keys are in shards that
-/// those nodes lead.
+/// How long commands wait for other nodes to evict keys. This applies when all evictable keys are
+/// in shards that other nodes lead.
 const OTHER_LEADERS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Maximum number of deleted collections to examine per eviction step.
 const DELETED_AT_ONCE: usize = 64;
@@ -286,7 +286,8 @@ impl Evictor {
             self.round = None;
             return DataAmount::default();
         }
-        // The leaders of the other shards see the same excess, and evict their part of it.
+        // Evict only this node's share of the excess data. The leaders of the other shards see the
+        // same excess and evict the rest.
         let led = KeyScope::leader_shards(data).shard_count();
         let held = KeyScope::local_shards(data).shard_count();
         excess.fraction(led.max(1), held.max(1))
@@ -335,10 +336,10 @@ impl Evictor {
         data.exceeds_limit() || self.waiting_since.is_some_and(is_over)
     }
 
-    /// Continues the search for victims. Returns `false` if nothing can be evicted right now.
+    /// Continues the search for keys to evict. Returns `false` if nothing can be evicted right now.
     fn search(&mut self, data: &Data, ranking: &EvictionRanker) -> bool {
-        // Starting a new pass now would select keys that are already being evicted or were just in
-        // use.
+        // Avoid starting a new pass too soon, because it would select keys that are already being
+        // evicted or that were in use a moment ago.
         let is_too_soon =
             self.removed > 0 || (self.has_searched && self.barren_rounds > QUICK_ROUNDS);
         if is_too_soon && self.walk.is_between_passes() {

@@ -26,8 +26,12 @@ pub struct EvictionRanker {
 }
 
 impl EvictionRanker {
-    pub fn new(uses: &AccessTracker, store: &KvStore, policy: EvictionPolicy) -> EvictionRanker {
-        EvictionRanker { policy, moments: uses.access_periods(store) }
+    pub fn new(
+        access_tracker: &AccessTracker,
+        store: &KvStore,
+        policy: EvictionPolicy,
+    ) -> EvictionRanker {
+        EvictionRanker { policy, moments: access_tracker.access_periods(store) }
     }
 
     /// Returns whether the policy evicts only keys that have an expiration time.
@@ -36,7 +40,12 @@ impl EvictionRanker {
         matches!(self.policy, VolatileLfu | VolatileLru | VolatileRandom | VolatileTtl)
     }
 
-    pub fn rank(&self, mark: u8, written: Sequence, deadline: Option<UnixMillis>) -> EvictionRank {
+    pub fn rank(
+        &self,
+        access_mark: u8,
+        write_sequence: Sequence,
+        deadline: Option<UnixMillis>,
+    ) -> EvictionRank {
         use EvictionPolicy::{
             AllKeysLfu, AllKeysLru, AllKeysRandom, NoEviction, VolatileLfu, VolatileLru,
             VolatileRandom, VolatileTtl,
@@ -45,14 +54,14 @@ impl EvictionRanker {
             AllKeysLru | VolatileLru => {
                 // Sequence numbers act as a logical clock that orders both reads and writes and
                 // survives restarts.
-                let moment = self.moments[usize::from(mark)];
-                [written.max(moment.last_version).0, moment.began]
+                let moment = self.moments[usize::from(access_mark)];
+                [write_sequence.max(moment.last_version).0, moment.began]
             }
-            AllKeysLfu | VolatileLfu => [u64::from(mark), 0],
+            AllKeysLfu | VolatileLfu => [u64::from(access_mark), 0],
             VolatileTtl => [deadline.map_or(u64::MAX, |at| at.0), 0],
             AllKeysRandom | VolatileRandom | NoEviction => [fastrand::u64(..), 0],
         };
-        [first, second, written.0]
+        [first, second, write_sequence.0]
     }
 
     /// Returns a number that increases only when the key is accessed, or 0 if the policy ignores

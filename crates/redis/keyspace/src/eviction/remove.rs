@@ -1,4 +1,5 @@
-//! Removes victims through the write path, if they have not changed since they were chosen.
+//! Removes the keys that were chosen for eviction, using the normal write path. A key is skipped if
+//! it has changed since it was chosen.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Tracks the size that `maxmemory` limits, which is the total [footprint] of all live client keys.
+//! Tracks the data size to which `maxmemory` applies. This is the total [footprint] of all live
+//! client keys.
 //!
 //! ```text
 //!  the store reports each record that comes or goes ─┬─ key ─────▶ sum of its keyspace
@@ -7,8 +8,8 @@
 //! ```
 //!
 //! A large collection counts towards its keyspace only while it has a root record, so deleting the
-//! root immediately discounts all its elements. The totals are maintained only while a limit is
-//! set, and are rebuilt after startup by one pass over the log.
+//! root immediately subtracts all of its elements from the total. The totals are maintained only
+//! while a limit is set, and are rebuilt after startup by one pass over the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,9 +30,10 @@ pub struct DataSizeTracker(Mutex<Sums>);
 
 #[derive(Debug, Default)]
 struct Sums {
-    /// The size of the keyspace of each database. Other keyspaces do not count.
+    /// The data size of each database, by keyspace number. Keyspaces that do not hold a database
+    /// are not counted.
     keyspaces: BTreeMap<KeyspaceNumber, u64>,
-    /// The sum of `keyspaces`.
+    /// The sum of all sizes in `keyspaces`.
     total: u64,
     /// The highest `total` after any batch.
     peak: u64,
@@ -71,7 +73,8 @@ impl DataSizeTracker {
         self.0.lock().total
     }
 
-    /// Returns the highest [`total_bytes`](DataSizeTracker::total_bytes) since the start of the server.
+    /// Returns the highest [`total_bytes`](DataSizeTracker::total_bytes) since the start of the
+    /// server.
     pub fn peak_bytes(&self) -> u64 {
         self.0.lock().peak
     }
@@ -80,10 +83,16 @@ impl DataSizeTracker {
         self.0.lock().collections.get(&id.to_bits()).copied()
     }
 
-    /// Returns up to `most` collections that are deleted or still being built. Their elements do
-    /// not count towards `maxmemory`, but still occupy the index and the disk.
-    pub fn unreferenced_collections(&self, most: usize) -> Vec<CollectionId> {
-        self.0.lock().rootless.iter().take(most).map(|id| CollectionId::from_bits(*id)).collect()
+    /// Returns up to `max_count` collections that are deleted or still being built. Their elements
+    /// do not count towards `maxmemory`, but still occupy the index and the disk.
+    pub fn unreferenced_collections(&self, max_count: usize) -> Vec<CollectionId> {
+        self.0
+            .lock()
+            .rootless
+            .iter()
+            .take(max_count)
+            .map(|id| CollectionId::from_bits(*id))
+            .collect()
     }
 }
 

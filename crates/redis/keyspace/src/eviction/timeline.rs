@@ -31,8 +31,8 @@ impl<T> Timeline<T> {
         &self.points
     }
 
-    /// Appends a point for the current time. If the timeline is full, drops the point whose loss
-    /// costs the least precision and returns its index.
+    /// Appends a point for the current time. If the timeline is full, this first removes the point
+    /// that contributes least to its precision, and returns the index of the removed point.
     pub fn add(&mut self, at: Duration, value: T) -> Option<usize> {
         let dropped = (self.points.len() == self.capacity).then(|| self.most_redundant_point(at));
         if let Some(dropped) = dropped {

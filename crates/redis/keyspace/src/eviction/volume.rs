@@ -8,11 +8,13 @@ use aryavarth::DiskFullness;
 
 use crate::Data;
 
-/// Maximum time that writers wait for free space, after which they run and fail if the disk is
-/// full. The wait is long because Raft logs pin their segments for several seconds.
+/// Maximum time that a write waits for free disk space. After that, the write is attempted anyway,
+/// and fails if the disk is full. The timeout is long because Raft logs keep their segments from
+/// being compacted for several seconds.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Records the monotonic time at which disk space became scarce, if it currently is.
+/// The monotonic time at which the current shortage of disk space began, or `None` if there is no
+/// shortage.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DiskSpaceShortage(Option<Duration>);
 
@@ -35,14 +37,14 @@ impl DiskSpaceShortage {
 /// Returns whether this node's disk is about to reject writes. The check is cheap while there is
 /// ample space.
 pub fn is_local_disk_low(data: &Data) -> bool {
-    // A cluster uses a lower threshold, because a shard's leader rejects writes before the disk
-    // does.
+    // A cluster uses a lower threshold, because a shard's leader starts rejecting writes before the
+    // disk is actually full.
     data.store.disk_fullness()
         >= if data.cluster.is_some() { DiskFullness::Nearly } else { DiskFullness::Tight }
 }
 
-/// Returns whether disk space is low. In a cluster, this considers only a quorum of each shard that
-/// this node leads.
+/// Returns whether disk space is low. In a cluster, space counts as low if a shard that this node
+/// leads lacks a quorum of replicas with enough free space.
 fn is_short(data: &Data) -> bool {
     let Some(cluster) = &data.cluster else { return is_local_disk_low(data) };
     data.write_queues

@@ -2,8 +2,7 @@
 //! [change stream](crate::changes).
 //!
 //! Replicas understand commands rather than records, and resending a whole list for every push
-//! would be wasteful. A handle therefore wraps its writes in a change that carries equivalent
-//! commands:
+//! would be wasteful. A handle therefore attaches the equivalent commands to its writes:
 //!
 //! ```text
 //!  DescribedChange::partial_update(cx, key, |it| it.push(end, items))   the commands, if needed
@@ -53,17 +52,17 @@ enum ChangeExtent {
     Keys,
 }
 
-/// The Redis commands that describe the writes about to be made. If there are none, the writes are
-/// replicated as whole values.
+/// The Redis commands that describe the writes about to be made. If there are no such commands, the
+/// writes are replicated by sending the entire new values.
 #[must_use]
 pub struct ChangeCommands(Result<Option<(ChangeExtent, EncodedCommands)>, CommandError>);
 
-/// The state of a described change while its writes are being staged.
+/// The state of a change that is replicated as commands, kept while its writes are being staged.
 #[derive(Debug)]
 pub struct InProgressChange {
     reach: ChangeExtent,
-    /// Number of `BatchAnnotation`s in the open batch before this change's first write, or `None` if it
-    /// has not written yet.
+    /// Number of `BatchAnnotation`s in the open batch before this change's first write, or `None`
+    /// if it has not written yet.
     first_note: Option<usize>,
     /// Whether the change removed its key, so that `DEL` is sent instead of its commands.
     is_removal: bool,
@@ -79,7 +78,7 @@ pub(super) fn is_change_capture_enabled(cx: &Context<'_, '_>) -> bool {
 impl ChangeCommands {
     pub(super) const UNDESCRIBED: ChangeCommands = ChangeCommands(Ok(None));
 
-    /// Describes a change to part of the value at `key`.
+    /// Builds the change commands for a write that modifies only part of the value at `key`.
     #[inline]
     pub(super) fn partial_update(
         cx: &mut Context<'_, '_>,
@@ -89,7 +88,8 @@ impl ChangeCommands {
         ChangeCommands::of(cx, ChangeExtent::Part, key, describe)
     }
 
-    /// Describes replacing the value at `key` with one that is stored as separate elements.
+    /// Builds the change commands for a write that replaces the whole value at `key`. The new value
+    /// is stored as separate elements.
     #[inline]
     pub(super) fn full_replacement(
         cx: &mut Context<'_, '_>,
@@ -99,7 +99,8 @@ impl ChangeCommands {
         ChangeCommands::of(cx, ChangeExtent::Whole, key, |it| it.replace(packed))
     }
 
-    /// Describes renaming the key `from`, which holds `value`, to `to`.
+    /// Returns the commands that replicate the renaming of the key `from` to `to`. `value` is the
+    /// key's value.
     pub fn rename(
         cx: &mut Context<'_, '_>,
         from: &[u8],
@@ -119,7 +120,8 @@ impl ChangeCommands {
         ChangeCommands::of_keys(cx, key, value, |it| it.move_to(to))
     }
 
-    /// Describes copying `value` from the key `from` to a key in any database.
+    /// Returns the commands that replicate the copying of `value` from the key `from` to the key
+    /// `to`, which may be in any database.
     pub fn copy(
         cx: &mut Context<'_, '_>,
         from: &[u8],
@@ -166,8 +168,9 @@ impl ChangeCommands {
         }
     }
 
-    /// Runs `work`, and records this change's commands as the description of all its writes. Fails
-    /// without running it if the commands exceeded the client memory budget.
+    /// Runs `work`, and records these commands as the description of all the writes that `work`
+    /// makes. If building the commands exceeded the client memory budget, this fails without
+    /// running `work`.
     #[inline]
     pub fn record_writes<'c, 's, R>(
         self,
@@ -188,8 +191,8 @@ impl ChangeCommands {
     }
 }
 
-/// Finishes the open change and attaches its description to the batch. `commands` is `None` if the
-/// change failed.
+/// Finishes the change that is in progress, and attaches the replication `commands` that describe
+/// it to the batch. `commands` is `None` if the change failed.
 fn end(cx: &mut Context<'_, '_>, commands: Option<EncodedCommands>) {
     let Some(InProgressChange { first_note: Some(first), is_removal, .. }) =
         cx.access.change.take()
@@ -201,7 +204,8 @@ fn end(cx: &mut Context<'_, '_>, commands: Option<EncodedCommands>) {
     match commands {
         Some(_) if is_removal => {}
         Some(commands) => state.attach_replication_commands(keyspace, Some(commands)),
-        // The change failed but its writes were not rolled back, so mark them as undescribed.
+        // The change failed, but its writes were not rolled back. Record that no replication
+        // commands describe those writes.
         None if state.annotations().len() > first => {
             state.attach_replication_commands(keyspace, None)
         }
@@ -219,8 +223,8 @@ fn begin_write(cx: &mut Context<'_, '_>) -> Option<ChangeExtent> {
 }
 
 /// Generates the replication commands for a write to `key`, unless the change in progress already
-/// covers it. If [such commands are needed](is_change_capture_enabled), this is called before the record
-/// is added to the batch.
+/// covers it. This is called before the record is added to the batch, and only if [change capture
+/// is enabled](is_change_capture_enabled).
 pub(super) fn capture_record_write(cx: &mut Context<'_, '_>, key: &[u8], effect: WriteEffect<'_>) {
     let removal = || Some(EncodedCommands::from_command(&cmd("DEL").arg(key)));
     let commands = match (begin_write(cx), effect) {
@@ -242,8 +246,8 @@ pub(super) fn capture_record_write(cx: &mut Context<'_, '_>, key: &[u8], effect:
 }
 
 /// Generates the replication commands for an update to the large collection at `key`, unless the
-/// change in progress already covers it. If [such commands are needed](is_change_capture_enabled), this
-/// is called after the elements have changed.
+/// change in progress already covers it. This is called after the elements have been modified, and
+/// only if [change capture is enabled](is_change_capture_enabled).
 pub(super) fn capture_element_write(cx: &mut Context<'_, '_>, key: &[u8]) {
     if begin_write(cx).is_none() {
         let root = cx.find(key, Value::from_entry).ok().flatten();
@@ -287,8 +291,8 @@ fn large_value_commands(
     ChangeDescription::build(cx, key, |it| it.replace(packed.as_write_effect())).ok()?
 }
 
-/// Returns commands that load only the stored chunks of a module value, if they are shorter than
-/// the whole value.
+/// Returns commands that restore a module value from only those chunks that are actually stored.
+/// Returns `None` unless these commands are shorter than the whole value.
 fn sparse(cx: &mut Context<'_, '_>, key: &[u8], root: &Value) -> Option<Vec<Command>> {
     if !is_module(root.tag) {
         return None;

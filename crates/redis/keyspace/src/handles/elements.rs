@@ -73,7 +73,7 @@ impl CollectionRoot {
     }
 
     /// Like [`read`](CollectionRoot::read), but takes the type and deadline from `value`, which
-    /// must be tagged as a root.
+    /// must be tagged as the root record of a large collection.
     pub(super) fn from_value(value: &Value) -> Option<CollectionRoot> {
         CollectionRoot::read(
             ValueType::from_record(value.tag, &value.bytes)?,
@@ -96,7 +96,7 @@ pub struct Elements<'e, 'c, 's> {
 
 impl<'e, 'c, 's> Elements<'e, 'c, 's> {
     /// Opens the elements of a large collection of type `C`. The command must already have looked
-    /// up its root.
+    /// up the collection's root record.
     pub(in crate::handles) fn open<C: Collection>(
         cx: &'e mut Context<'c, 's>,
         id: CollectionId,
@@ -108,7 +108,8 @@ impl<'e, 'c, 's> Elements<'e, 'c, 's> {
         Elements::open::<Stream<'static>>(cx, id)
     }
 
-    /// Opens a large collection whose elements are stored in the given main parts.
+    /// Opens a large collection. `parts` specifies which parts of the collection hold its primary
+    /// elements.
     pub(in crate::handles) fn open_parts(
         cx: &'e mut Context<'c, 's>,
         id: CollectionId,
@@ -151,8 +152,8 @@ impl<'s> Elements<'_, '_, 's> {
         }
     }
 
-    /// Calls `read` with the collection's blocks, possibly more than once. The reply is held until
-    /// any uncommitted changes that it may have seen are committed.
+    /// Calls `read` with the collection's blocks, possibly more than once. If `read` may have seen
+    /// uncommitted changes, the command's reply is held until they are committed.
     #[inline]
     fn in_blocks<T>(
         &mut self,
@@ -223,7 +224,7 @@ impl<'s> Elements<'_, '_, 's> {
     }
 
     /// Calls `take` with the value of the element at `key`, or returns `None` if it does not exist.
-    /// If `take` is called twice, its last result is returned.
+    /// `take` may be called twice, in which case the result of the second call is returned.
     pub fn read<R>(
         &mut self,
         key: &[u8],
@@ -297,7 +298,8 @@ impl<'s> Elements<'_, '_, 's> {
         let has_expiring = self.check_for_expiring_fields()?;
         let mut summary = CollectionSummary { count, has_expiring, ..CollectionSummary::default() };
         if let Some(state) = self.queue() {
-            // Later commands that use the cached count depend on the same uncommitted changes.
+            // The count reflects uncommitted changes. Cache their batch with it, because later
+            // commands that use the count also depend on that batch.
             summary.batch = state.changed_records(id).and_then(ChangedRecords::newest_batch);
             state.cache_summary(id, summary);
         }

@@ -66,20 +66,24 @@ impl<'h, 'c, 's> TestProbe<'h, 'c, 's> {
     }
 
     /// Returns the items of a large list by stepping from each item to its neighbor.
-    pub fn read_items_one_by_one(mut self, key: &[u8], first: ListEnd) -> Result<Vec<Vec<u8>>> {
+    pub fn read_items_one_by_one(
+        mut self,
+        key: &[u8],
+        starting_end: ListEnd,
+    ) -> Result<Vec<Vec<u8>>> {
         let id = self.collection_id(key)?;
         let mut list = Elements::open::<List>(self.0, id);
         let mut items = Vec::new();
-        let mut next = list.boundary_element(CollectionPart::Items, first)?;
+        let mut next = list.boundary_element(CollectionPart::Items, starting_end)?;
         while let Some(item) = next {
-            next = list.adjacent_element(CollectionPart::Items, item.suffix(), first)?;
+            next = list.adjacent_element(CollectionPart::Items, item.suffix(), starting_end)?;
             items.push(item.value);
         }
         Ok(items)
     }
 
-    /// Tries to read `count` named elements from a large list, which has none, to exercise the
-    /// error path.
+    /// Tries to read the names of `count` elements from a large list. List elements have no names,
+    /// so this exercises the error path.
     pub fn read_element_names(mut self, key: &[u8], count: u64) -> CommandResult {
         let id = self.collection_id(key)?;
         Elements::open::<List>(self.0, id).for_each_name_and_value(count, |_, _| ())

@@ -57,7 +57,8 @@ pub(crate) struct CollectionSweepOutcome {
     pub batch: Option<BookkeepingBatch>,
     /// Number of records that the batch removes.
     pub records: usize,
-    /// The collection that was cut off by the batch limit and may have more records.
+    /// The collection that was being swept when the batch reached its size limit. It may have more
+    /// records to remove.
     pub unfinished: Option<CollectionId>,
     /// The error that caused a collection to be skipped, if any.
     pub failure: Option<CommandError>,
@@ -69,8 +70,8 @@ impl CollectionSweepOutcome {
     }
 }
 
-/// Pops one or more collections that share a write queue from `candidates`, and removes the records
-/// of those that are deleted and not in use by another writer.
+/// Pops one or more collections from `candidates`, all of which belong to the same write queue.
+/// Removes the records of each one that has been deleted, unless another writer is still using it.
 pub(crate) fn sweep_deleted_collections(
     data: &Data,
     candidates: &mut Vec<CollectionId>,
@@ -99,8 +100,8 @@ pub(crate) fn sweep_deleted_collections(
     }
     let term = state.term();
     found.retain(|(id, _)| removal.unless_failed(is_removable(data, &mut state, *id)));
-    // Recheck leadership, because another leader could have renamed a collection's key between our
-    // reads.
+    // Check that this node is still the leader in the same term. Otherwise, another leader could
+    // have renamed a collection's key between the reads above.
     if found.is_empty() || !data.prepare_write_if_leader(&mut state) || state.term() != term {
         return removal;
     }
@@ -123,9 +124,11 @@ pub(crate) fn sweep_deleted_collections(
     }
 }
 
-/// Returns the first few element keys of a deleted collection, or nothing if a key still refers to
-/// it. Also preloads the records that [`is_removable`] reads, to avoid disk I/O while the queue is
-/// locked.
+/// Returns the first few element keys of a deleted collection. The result is empty if a key still
+/// refers to the collection.
+///
+/// This also preloads the records that [`is_removable`] reads, so that no disk I/O is needed later
+/// while the write queue is locked.
 fn keys_without_root(
     data: &Data,
     id: CollectionId,
@@ -148,8 +151,8 @@ fn keys_without_root(
     Ok(keys)
 }
 
-/// Returns how many elements a key counts as towards the batch limit. Long keys count as several,
-/// because a tombstone contains its key.
+/// Returns the weight of `key` for the purpose of the batch limit, measured in elements. A long key
+/// counts as several elements, because its tombstone contains the whole key.
 fn weight(key: &[u8]) -> usize {
     1 + key.len() / REMOVAL_BYTES
 }

@@ -42,8 +42,8 @@ pub(super) fn read<R>(
     Ok(taken.filter(|_| exists))
 }
 
-/// Proposes a batch that removes elements, with any notes added by `annotate`. Returns `None` if
-/// they have all been removed already.
+/// Proposes a batch that removes the given elements. `annotate` is called so that it can add
+/// annotations to the batch. Returns `None` if all the elements have already been removed.
 pub(super) fn remove(
     data: &Data,
     mut state: impl std::ops::DerefMut<Target = QueueState>,

@@ -6,9 +6,9 @@
 //! ```
 //!
 //! A small hash drops its expired fields the next time it is written. A large hash cannot, because
-//! it may have millions of them and a write touches only a few fields. This module publishes the
-//! `hexpired` event for a large hash once per batch, while `notify::deadlines` does so for small
-//! hashes.
+//! it may have millions of them and a write touches only a few fields. For a large hash, this
+//! module publishes one `hexpired` event per batch of removals. The events for small hashes are
+//! published by `notify::deadlines`.
 
 use aryavarth_resp::{Command, cmd};
 use aryavarth_settings::KeyEvents;
@@ -67,8 +67,8 @@ pub(super) fn sweep_expired_fields(
         return Ok(None);
     }
     let batch = elements::remove(data, state, (id, &removed), |state| {
-        // Notify only if a field is removed, rather than just a stale deadline record of a field
-        // that still exists.
+        // Send notifications only if a field was actually removed. The sweep may have removed
+        // nothing but stale deadline records of fields that still exist.
         if removed
             .iter()
             .any(|key| ElementRef { key, value: &[] }.belongs_to_part(CollectionPart::Expiring))
@@ -136,8 +136,8 @@ fn notes(data: &Data, id: CollectionId) -> Result<Vec<BatchAnnotation>, CommandE
     let root = reader.read(key, |entry| CollectionId::from_root(entry.value))?;
     if root.flatten() == Some(id) {
         if observed.observes_all_batches() {
-            // Invalidate the key for tracking clients, and mark the change as covered by
-            // `describe`.
+            // Invalidate the key for clients that track it. Also note that `describe` already
+            // accounts for the element changes.
             notes.extend([
                 BatchAnnotation::Changed { keyspace, key: key.into() },
                 BatchAnnotation::CoveredElements,

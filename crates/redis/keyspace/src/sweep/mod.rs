@@ -48,11 +48,12 @@ use crate::{Data, trim_reserve};
 const PAUSE: Duration = Duration::from_secs(1);
 /// The pause between two sweeps, as a multiple of the time that the last one spent working.
 const PAUSE_FACTOR: u32 = 50;
-/// The pause between sweeps on a full disk, as a multiple of their working time. It is short
-/// because writes are rejected until deleted collections have been swept.
+/// The pause between two sweeps when the disk is full, as a multiple of the time that the last
+/// sweep spent working. The pause is short because writes are rejected until deleted collections
+/// have been swept.
 const PAUSE_FACTOR_ON_FULL_DISK: u32 = 4;
-/// Maximum time between two sweeps if the first one has removed something. Otherwise clients could
-/// delete elements faster than sweeps remove them.
+/// Maximum pause after a sweep that has removed something. Without this limit, clients could delete
+/// elements faster than sweeps remove them.
 const MAX_PAUSE: Duration = Duration::from_secs(60);
 /// Maximum number of elements that one batch removes.
 pub const MAX_REMOVALS_PER_BATCH: usize = 512;
@@ -103,8 +104,8 @@ pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
                 batches += 1;
                 trim_reserve::update_if_outdated(&data);
             }
-            // Records added during the sweep count as growth, because the sweep may have missed
-            // them.
+            // Use the record count from before the sweep. Records added since then may have been
+            // missed by the sweep, so they must count as growth.
             kept = records.saturating_sub(sweep.removed);
             sweep.end();
             let now = clock::monotonic_now();
@@ -115,8 +116,9 @@ pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
     })
 }
 
-/// Whether writes are being refused for lack of disk space. That can happen while this node's disk
-/// is not full, because a write is large or a follower has less room.
+/// Returns whether writes are being rejected for lack of disk space. This can happen even if this
+/// node's disk is not full, either because a write is large or because a follower has less free
+/// space.
 fn lacks_disk_space(data: &Data) -> bool {
     let queues = &data.write_queues;
     let has_refused =
@@ -125,8 +127,8 @@ fn lacks_disk_space(data: &Data) -> bool {
         || queues.active_queue_ids().into_iter().any(has_refused)
 }
 
-/// Returns the delay before the next sweep, given how many `batches` the last one proposed and how
-/// long it `worked`, excluding waits for commits.
+/// Returns the delay before the next sweep. `batches` is the number of batches that the last sweep
+/// proposed, and `worked` is the time that it took, excluding time spent waiting for commits.
 fn pause_after(worked: Duration, batches: u64) -> Duration {
     let pause = (worked * PAUSE_FACTOR).max(PAUSE);
     if batches > 0 { pause.min(MAX_PAUSE) } else { pause }
@@ -153,8 +155,8 @@ pub async fn run_simulated(data: Weak<Data>) {
 struct Sweep {
     /// The key from which the sweep continues. `None` after the last collection.
     from: Option<Bound<Vec<u8>>>,
-    /// The last visited collection, if it is a hash. The next index search reveals whether it has
-    /// expiring fields.
+    /// The collection that the sweep visited last, if it is a hash. The sweep's next lookup in the
+    /// index also reveals whether this hash has expiring fields.
     hash: Option<CollectionId>,
     /// Collections that no key refers to, buffered per write queue until there are enough to fill a
     /// batch.
@@ -162,7 +164,8 @@ struct Sweep {
     /// The deleted collections whose elements are removed next.
     due: Vec<CollectionId>,
     unfinished: Option<Unfinished>,
-    /// Number of expired fields that may be removed before the sweep waits for a batch.
+    /// Number of further expired fields that the sweep may remove before it must wait for a batch
+    /// to commit.
     unawaited_fields: usize,
     /// Number of records that this sweep has removed from deleted collections.
     removed: u64,
@@ -170,7 +173,7 @@ struct Sweep {
     failure: Option<CommandError>,
 }
 
-/// A collection that may need another batch.
+/// A collection that may still have elements for the sweep to remove in another batch.
 #[derive(Clone, Copy)]
 enum Unfinished {
     Deleted(CollectionId),
@@ -224,9 +227,9 @@ impl Sweep {
         None
     }
 
-    /// Removes expired fields from a hash. So that small hashes can share a commit, this returns a
-    /// batch to wait for only once many fields have been removed. The next sweep retries any
-    /// removal that fails.
+    /// Removes expired fields from a hash. Returns a batch for the caller to wait on, but only
+    /// after many fields have been removed, so that several small hashes can share one commit. The
+    /// next sweep retries any removal that fails.
     fn remove_fields(
         &mut self,
         data: &Data,
@@ -317,8 +320,9 @@ fn close_collections_of_followed_shards(data: &Data) {
     }
 }
 
-/// Locks a collection's write queue for a removal. Returns `None` if another writer may be using
-/// the collection or another node leads its shard, leaving the work to a later sweep.
+/// Locks a collection's write queue so that its elements can be removed. Returns `None` if another
+/// writer may be using the collection or if another node leads its shard. The removal is then left
+/// to a later sweep.
 pub fn lock_collection_queue(data: &Data, id: CollectionId) -> Option<MutexGuard<'_, QueueState>> {
     let queue_id = queue_for_collection(data, id);
     let mut state = data.write_queues.get(queue_id).lock();
@@ -328,8 +332,8 @@ pub fn lock_collection_queue(data: &Data, id: CollectionId) -> Option<MutexGuard
 }
 
 /// Returns the maximum number of elements for the next batch to remove. The limit is lower under
-/// backpressure, and on a nearly full disk, where the batch must fit into half of the space
-/// reserved for removals.
+/// backpressure. It is also lower on a nearly full disk, where the batch must fit into half of the
+/// space reserved for removals.
 fn batch_limit(data: &Data, id: CollectionId) -> usize {
     let queue_id = queue_for_collection(data, id);
     let limit =

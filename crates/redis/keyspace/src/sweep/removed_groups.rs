@@ -20,8 +20,9 @@ use crate::sweep::{batch_limit, lock_collection_queue};
 
 /// Removes a batch of pending entries left behind by a stream's deleted groups and consumers.
 ///
-/// One batch can cover many short pending lists. With a batch per list, clients could delete groups
-/// faster than the sweep cleans them up, and it would never reach the next collection.
+/// One batch can cover many short pending lists. If each list needed its own batch, clients could
+/// delete groups faster than the sweep cleans them up, and the sweep would never reach the next
+/// collection.
 pub(super) fn sweep_pending_entries(
     data: &Data,
     id: CollectionId,
@@ -34,7 +35,8 @@ pub(super) fn sweep_pending_entries(
         let (from, to) = list.key_range();
         let (entries, has_more) =
             elements::keys_in_range(data, &keys_between(id, &from, &to), limit - keys.len())?;
-        // Keep the list's removal marker until all its entries are gone.
+        // Keep the marker that flags the pending list as removed until all of the list's entries
+        // have been deleted.
         keys.extend(entries.into_iter().chain((!has_more).then_some(removed)));
         if keys.len() >= limit {
             break;
@@ -85,8 +87,8 @@ mod tests {
         }
         let current = PendingList { group: b"g", generation: SHORT + 1 };
         add(ElementKey::Pending(current, StreamId::MIN));
-        // The short lists use up part of the first batch, so some entries of the long list are left
-        // for the second.
+        // Removing the short pending lists uses up part of the first batch, so some entries of the
+        // long list are left for the second batch.
         for remaining in [2 * SHORT + 2, 1] {
             assert!(sweep_pending_entries(&data, id).unwrap().is_some());
             assert_eq!(elements.len(), remaining);

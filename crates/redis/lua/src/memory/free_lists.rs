@@ -25,7 +25,8 @@ pub(super) struct FreeLists {
     first: Box<[Cell<Link>; LONGEST + 1]>,
     /// Remaining capacity of the cache, in bytes.
     room: Cell<usize>,
-    /// The block size that round-robin eviction visited last.
+    /// The block size of the free list that eviction visited last. Eviction visits the lists in
+    /// round-robin order.
     evicted: Cell<usize>,
 }
 
@@ -50,8 +51,8 @@ impl FreeLists {
         #[cfg(all(target_arch = "x86_64", not(miri)))]
         if let Some(next) = first.get() {
             use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-            // SAFETY: every x86-64 CPU supports SSE. Without the prefetch, the next call would
-            // stall on reading this block's link.
+            // SAFETY: every x86-64 CPU supports SSE. The prefetch keeps the next call from stalling
+            // when it reads the free-list pointer stored in `next`.
             unsafe { _mm_prefetch::<_MM_HINT_T0>(next.as_ptr().cast()) };
         }
         Some(block)

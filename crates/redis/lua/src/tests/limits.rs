@@ -17,7 +17,8 @@ fn buffers_outside_of_lua_are_limited() {
         "cmsgpack.pack(t)",
     ] {
         let shown = run(&mut interpreter(), &format!("{many} return {call}"), Protocol::Two);
-        // Lua itself may reach its limit first.
+        // Accept either error, because Lua may run out of memory before the buffer reaches its own
+        // limit.
         let is_refused = shown.contains(too_long) || shown == "ERR not enough memory";
         assert!(is_refused, "{call}: {shown}");
     }

@@ -46,8 +46,8 @@ fn inspect(lua: &Lua, function: &Function) -> (Vec<Value>, Option<usize>) {
     (held.into_vec(), code)
 }
 
-/// Returns every function reachable from `roots`, as the table key under which it was found, if
-/// any, and its code address.
+/// Returns every function reachable from `roots`. Each is given as a pair of the table key under
+/// which it was found, if any, and its code address.
 fn functions(lua: &Lua, roots: Vec<Table>) -> Vec<(Option<String>, Option<usize>)> {
     let mut open: Vec<_> = roots.into_iter().map(|root| (None, Value::Table(root))).collect();
     let mut seen = HashSet::new();

@@ -75,20 +75,21 @@ pub fn count_set_bits(value: &[u8], span: Span) -> u64 {
     count_set_bits_in_chunk(value, 0, &span.bitcount_range(value.len()))
 }
 
-/// Counts the set bits of `part` that fall within `bits`. The part starts at byte offset `at` of
-/// the value, and `bits` is relative to the whole value.
-pub fn count_set_bits_in_chunk(part: &[u8], at: usize, bits: &Range<u64>) -> u64 {
-    let Some(Range { start, end }) = bits_of_part(part, at, bits) else { return 0 };
+/// Counts the set bits of `chunk` that fall within `bits`. The chunk starts at byte offset
+/// `chunk_offset` of the value, and `bits` is relative to the whole value.
+pub fn count_set_bits_in_chunk(chunk: &[u8], chunk_offset: usize, bits: &Range<u64>) -> u64 {
+    let Some(Range { start, end }) = bits_of_part(chunk, chunk_offset, bits) else { return 0 };
     let first = (start / 8) as usize;
     let last = ((end - 1) / 8) as usize;
-    let whole = count_all(&part[first..=last]);
-    let before = part[first] & !(0xff >> (start & 7));
-    let behind = part[last] & ((0x80 >> ((end - 1) & 7)) - 1);
+    let whole = count_all(&chunk[first..=last]);
+    let before = chunk[first] & !(0xff >> (start & 7));
+    let behind = chunk[last] & ((0x80 >> ((end - 1) & 7)) - 1);
     whole - u64::from(before.count_ones() + behind.count_ones())
 }
 
-/// Returns the intersection of `bits` with the part at byte offset `at`, relative to the start of
-/// that part, or `None` if they do not overlap.
+/// Returns the portion of the bit range `bits` that falls within `part`, a slice that starts at
+/// byte offset `at` of the value. The result is relative to the start of `part`, or `None` if there
+/// is no overlap.
 fn bits_of_part(part: &[u8], at: usize, bits: &Range<u64>) -> Option<Range<u64>> {
     let first = at as u64 * 8;
     let start = bits.start.max(first);
@@ -117,8 +118,8 @@ pub fn find_first_bit(value: Option<&[u8]>, sought: Bit, span: Span) -> Option<u
     search.search_chunk(value, 0).or_else(|| search.result_if_not_found())
 }
 
-/// An incremental search for the [`find_first_bit`] of a bit in a value that is stored in parts. The
-/// parts are supplied in order.
+/// An incremental version of [`find_first_bit`], for a value that is stored in chunks. The caller
+/// supplies the chunks in order.
 #[derive(Clone, Debug)]
 pub struct BitSearch {
     sought: Bit,
@@ -141,22 +142,22 @@ impl BitSearch {
         covering_byte_range(&self.rest)
     }
 
-    /// Searches the next part, which starts at byte offset `at`. Any gap since the previous part
-    /// counts as clear bits.
-    pub fn search_chunk(&mut self, part: &[u8], at: usize) -> Option<u64> {
-        let first = at as u64 * 8;
+    /// Searches the next part, which starts at byte offset `byte_offset`. Any gap since the
+    /// previous part counts as clear bits.
+    pub fn search_chunk(&mut self, part: &[u8], byte_offset: usize) -> Option<u64> {
+        let first = byte_offset as u64 * 8;
         if self.sought == Bit::Clear && self.rest.start < first.min(self.rest.end) {
             return Some(self.rest.start);
         }
-        let Range { start, end } = bits_of_part(part, at, &self.rest)?;
+        let Range { start, end } = bits_of_part(part, byte_offset, &self.rest)?;
         self.rest.start = first + end;
         let part = &part[..end.div_ceil(8) as usize];
         let found = first_at_or_after(part, self.sought, start).filter(|found| *found < end);
         found.map(|found| first + found)
     }
 
-    /// Returns the final result once [`search_chunk`](BitSearch::search_chunk) has found no match in any
-    /// part.
+    /// Returns the final result once [`search_chunk`](BitSearch::search_chunk) has found no match
+    /// in any part.
     pub fn result_if_not_found(&self) -> Option<u64> {
         match self.sought {
             Bit::Clear if !self.rest.is_empty() => Some(self.rest.start),

@@ -1,8 +1,8 @@
 //! Computes the records that replace a block when one of its elements changes.
 //!
 //! Inserting into a full block splits it. An element added at either end gets a block of its own,
-//! which keeps the blocks of a queue full. An insertion in the middle, or into a part ordered by
-//! hash, splits the block in half.
+//! so that the blocks stay full when a collection is used as a queue. If the element is inserted in
+//! the middle, or if the elements are ordered by hash, the block is split in half.
 //!
 //! ```text
 //!  a full block   b c d e      + f ─▶ b c d e │ f       only the new block is written
@@ -86,8 +86,8 @@ impl BlockEdit {
     }
 
     /// Removes an element from the block, if present.
-    pub fn remove(&mut self, (key, old): Keyed<'_>, removed: &[u8]) -> Option<FillLevel> {
-        let Ok(at) = old.search(removed) else { return Some(FillLevel::Enough) };
+    pub fn remove(&mut self, (key, old): Keyed<'_>, suffix: &[u8]) -> Option<FillLevel> {
+        let Ok(at) = old.search(suffix) else { return Some(FillLevel::Enough) };
         if old.element_count() == 1 {
             self.records.remove(key);
             return Some(FillLevel::Enough);
@@ -99,10 +99,14 @@ impl BlockEdit {
         Some(if has_fallen { FillLevel::Low } else { FillLevel::Enough })
     }
 
-    /// Splits the block to make room for a standalone element with the suffix `single`. That
-    /// element is removed from the block, and all later elements move to a new block.
-    pub fn split_at_suffix(&mut self, (key, old): Keyed<'_>, single: &[u8]) -> Option<()> {
-        let place = old.search(single).map_or_else(|at| at..at, |at| at..at + 1);
+    /// Splits the block to make room for a standalone element with the suffix `standalone_suffix`.
+    /// That element is removed from the block, and all later elements move to a new block.
+    pub fn split_at_suffix(
+        &mut self,
+        (key, old): Keyed<'_>,
+        standalone_suffix: &[u8],
+    ) -> Option<()> {
+        let place = old.search(standalone_suffix).map_or_else(|at| at..at, |at| at..at + 1);
         if place.start == old.element_count() {
             return Some(());
         }
@@ -113,7 +117,7 @@ impl BlockEdit {
         }
         self.write(key, &items[..place.start], usize::MAX);
         if let right @ [first, ..] = &items[place.end..] {
-            self.write(&separator_key(key, single, first.suffix), right, usize::MAX);
+            self.write(&separator_key(key, standalone_suffix, first.suffix), right, usize::MAX);
         }
         Some(())
     }

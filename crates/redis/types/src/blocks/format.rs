@@ -43,8 +43,8 @@ pub struct BlockItem<'i> {
     pub arrival: InsertionOrder,
 }
 
-/// An element as stored in a block, whose key suffix lacks the block's shared prefix and trailing
-/// zeros.
+/// An element in the form in which a block stores it. The element's key suffix is stored without
+/// the prefix and the trailing zeros that the block's elements share.
 #[derive(Clone, Copy, Debug)]
 pub struct StoredBlockItem<'b> {
     pub middle: &'b [u8],
@@ -143,28 +143,29 @@ impl<'b> Block<'b> {
         }
     }
 
-    /// Returns the element at index `number`, which must be in bounds.
+    /// Returns the element at `index`, which must be in bounds.
     #[inline]
-    pub fn get(&self, number: usize) -> StoredBlockItem<'b> {
-        self.take(&mut &self.elements[self.offset(number)..], self.lengths[number])
+    pub fn get(&self, index: usize) -> StoredBlockItem<'b> {
+        self.take(&mut &self.elements[self.offset(index)..], self.lengths[index])
     }
 
     /// Iterates over the elements in an index range, which must be in bounds.
     #[inline]
-    pub fn iter_range(&self, numbers: Range<usize>) -> impl Iterator<Item = StoredBlockItem<'b>> {
-        let mut rest = &self.elements[self.offset(numbers.start)..];
-        self.lengths[numbers].iter().map(move |lengths| self.take(&mut rest, *lengths))
+    pub fn iter_range(&self, indexes: Range<usize>) -> impl Iterator<Item = StoredBlockItem<'b>> {
+        let mut rest = &self.elements[self.offset(indexes.start)..];
+        self.lengths[indexes].iter().map(move |lengths| self.take(&mut rest, *lengths))
     }
 
     /// Returns the encoded bytes of a range of elements. Each element ends with the unshared part
     /// of its key suffix, followed by its value.
     #[inline]
-    pub fn encoded_range(&self, numbers: Range<usize>) -> &'b [u8] {
-        &self.elements[self.offset(numbers.start)..][..self.bytes_of(numbers)]
+    pub fn encoded_range(&self, indexes: Range<usize>) -> &'b [u8] {
+        &self.elements[self.offset(indexes.start)..][..self.bytes_of(indexes)]
     }
 
-    /// Returns the prefix shared by all key suffixes, the number of trailing zeros they share, and
-    /// the byte width of the insertion order field.
+    /// Returns the block's encoding parameters: the leading bytes that all of its key suffixes have
+    /// in common, the number of trailing zeros that they have in common, and the width in bytes of
+    /// the insertion order field.
     #[inline]
     pub fn encoding_parameters(&self) -> (&'b [u8], usize, usize) {
         (self.shape.prefix, self.shape.zeros, self.shape.width)

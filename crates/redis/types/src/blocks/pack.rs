@@ -19,10 +19,15 @@ const COLLECTED: usize = 64 * MAX_BLOCK_LENGTH;
 /// A callback that receives the key and the write operation for each record.
 pub type RecordCallback<'e> = dyn FnMut(&[u8], WriteEffect<'_>) + 'e;
 
-/// Returns the shortest separator key for a block that starts with the suffix `next` and follows
-/// the suffix `before`. `key` identifies the collection part.
-pub(super) fn separator_key(key: &[u8], before: &[u8], next: &[u8]) -> Vec<u8> {
-    [part_prefix(key), &next[..next.len().min(common_prefix_length(before, next) + 1)]].concat()
+/// Returns the shortest separator key for a block that starts with the suffix `next_suffix` and
+/// follows the suffix `previous_suffix`. `key` identifies the collection part.
+pub(super) fn separator_key(key: &[u8], previous_suffix: &[u8], next_suffix: &[u8]) -> Vec<u8> {
+    [
+        part_prefix(key),
+        &next_suffix
+            [..next_suffix.len().min(common_prefix_length(previous_suffix, next_suffix) + 1)],
+    ]
+    .concat()
 }
 
 /// Packs elements that are supplied in key order into blocks.
@@ -66,7 +71,8 @@ impl SortedBlockPacker {
         self.last = key;
     }
 
-    /// Ends the current block at a standalone element, because no block may span one.
+    /// Skips an element that is stored on its own, outside any block. This ends the current block,
+    /// because a block's key range must not include such an element.
     fn pass(&mut self, key: Vec<u8>, emit: &mut RecordCallback<'_>) {
         self.flush(emit);
         self.last = key;
@@ -91,7 +97,8 @@ impl SortedBlockPacker {
     }
 }
 
-/// Emits as many blocks as the sorted items need, storing the first under `key`.
+/// Packs the sorted `items` into as many blocks as necessary and emits them. The first block is
+/// stored under `key`.
 pub(super) fn write_blocks(
     key: &[u8],
     mut items: &[BlockItem<'_>],

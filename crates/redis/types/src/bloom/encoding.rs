@@ -28,10 +28,10 @@ impl Bloom {
         cmd("BF.LOADCHUNK").arg(key).number_arg(1).arg(state)
     }
 
-    /// Returns the `BF.LOADCHUNK` command that writes `bytes` at offset `at` of a filter. The bytes
+    /// Returns the `BF.LOADCHUNK` command that writes `bytes` at `offset` of a filter. The bytes
     /// must lie within a single layer. The command's cursor argument is their end offset plus one.
-    pub fn fill_command(key: &[u8], at: usize, bytes: &[u8]) -> Command {
-        cmd("BF.LOADCHUNK").arg(key).number_arg((at + bytes.len() + 1) as u64).arg(bytes)
+    pub fn fill_command(key: &[u8], offset: usize, bytes: &[u8]) -> Command {
+        cmd("BF.LOADCHUNK").arg(key).number_arg((offset + bytes.len() + 1) as u64).arg(bytes)
     }
 
     fn flags(&self) -> u32 {

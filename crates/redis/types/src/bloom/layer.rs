@@ -98,7 +98,8 @@ impl Layer {
         Ok(())
     }
 
-    /// Returns the byte offset in the body and the bit mask for each of an item's bits.
+    /// Returns the positions of the bits that `item` hashes to. Each position is a byte offset in
+    /// the filter's body and a bit mask within that byte.
     fn places(&self, item: Fingerprint) -> impl Iterator<Item = (usize, u8)> {
         (0..u64::from(self.hashes())).map(move |number| {
             let bit = item.first.wrapping_add(number.wrapping_mul(item.step)) % self.bits();

@@ -17,8 +17,9 @@ use std::ops::Range;
 use self::layer::{Fingerprint, Layer};
 use crate::module::{MAX_BODY, ModuleBody};
 
-/// Upper bound on both the number of layers and the number of bits an item sets in one layer. An
-/// `f64` error rate cannot be halved more often than this.
+/// Upper bound on both the number of layers and the number of bits an item sets in one layer. Each
+/// additional layer or bit corresponds to halving the error rate, and an `f64` cannot be halved
+/// more often than this.
 const MAX_HALVINGS: usize = 1075;
 
 /// The parameters for creating a Bloom filter.
@@ -118,10 +119,10 @@ impl Bloom {
         32 + 64 * self.layers.len() + self.end()
     }
 
-    /// Returns the byte range from offset `at` to the end of the layer containing it, or `None` if
-    /// `at` is past the last layer.
-    pub fn rest_of_layer(&self, at: usize) -> Option<Range<usize>> {
-        self.layers.iter().map(|layer| at..layer.range().end).find(|rest| !rest.is_empty())
+    /// Returns the byte range from `offset` to the end of the layer containing it, or `None` if
+    /// `offset` is past the last layer.
+    pub fn rest_of_layer(&self, offset: usize) -> Option<Range<usize>> {
+        self.layers.iter().map(|layer| offset..layer.range().end).find(|rest| !rest.is_empty())
     }
 
     fn has<B: ModuleBody>(&self, body: &mut B, fingerprint: Fingerprint) -> Result<bool, B::Error> {

@@ -2,7 +2,7 @@
 //!
 //! With chunks keyed by offset, an insertion would change every later chunk. Fragments are instead
 //! numbered sequentially, and the string is their concatenation. An insertion then writes only one
-//! fragment, at the cost of every read needing all of them.
+//! fragment. The drawback is that every read must load all fragments.
 
 use std::ops::{Range, RangeInclusive};
 

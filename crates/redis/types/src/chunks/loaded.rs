@@ -42,30 +42,31 @@ impl PartiallyLoadedString {
         self.length
     }
 
-    /// Returns the byte range of the loaded chunk that covers offset `byte`. For this test, a
-    /// chunk's end is rounded up to a multiple of `UNIT`.
+    /// Returns the byte range of the loaded chunk that covers offset `byte`. A chunk is considered
+    /// to cover all offsets up to the next multiple of `UNIT` after its last byte.
     fn around(&self, byte: usize) -> Option<Range<usize>> {
         let (first, chunk) = self.loaded.range(..=byte).next_back()?;
         Some(*first..first + chunk.bytes.len()).filter(|bytes| bytes.end > align_to_unit(byte))
     }
 
-    /// Returns the range that must still be loaded, from the first unloaded unit to the end of
-    /// `bytes`.
-    pub fn unloaded_range(&self, bytes: &Range<usize>) -> Range<usize> {
-        let mut at = align_to_unit(bytes.start);
-        while at < bytes.end
+    /// Returns the part of the byte range `byte_range` that must still be loaded. It starts at the
+    /// first offset that is not loaded, rounded down to a multiple of `UNIT`.
+    pub fn unloaded_range(&self, byte_range: &Range<usize>) -> Range<usize> {
+        let mut at = align_to_unit(byte_range.start);
+        while at < byte_range.end
             && let Some(chunk) = self.around(at)
         {
             at = chunk.end.next_multiple_of(UNIT);
         }
-        at..bytes.end
+        at..byte_range.end
     }
 
     /// Caches a chunk read from the store, unless the command has already modified that chunk.
-    pub fn insert(&mut self, first: usize, bytes: &[u8]) {
-        let chunk = self.loaded.entry(first).or_default();
+    pub fn insert(&mut self, offset: usize, bytes: &[u8]) {
+        let chunk = self.loaded.entry(offset).or_default();
         if !chunk.is_changed {
-            // Reserve a whole unit so that `APPEND` can fill it without reallocating.
+            // Reserve at least `UNIT` bytes, so that `APPEND` can fill the chunk without
+            // reallocating.
             chunk.bytes = Vec::with_capacity(bytes.len().max(UNIT));
             chunk.bytes.extend_from_slice(bytes);
             chunk.is_stored = true;
@@ -74,9 +75,9 @@ impl PartiallyLoadedString {
 
     /// Reads a byte range, clamped to the end of the string. The chunks that cover it must be
     /// loaded.
-    pub fn read(&self, bytes: Range<usize>) -> Vec<u8> {
-        let from = bytes.start.min(self.length);
-        let to = bytes.end.min(self.length);
+    pub fn read(&self, byte_range: Range<usize>) -> Vec<u8> {
+        let from = byte_range.start.min(self.length);
+        let to = byte_range.end.min(self.length);
         let mut read = vec![0; to - from];
         for (first, Chunk { bytes, .. }) in self.loaded.range(align_to_extent(from)..to) {
             let start = from.max(*first);
@@ -88,8 +89,8 @@ impl PartiallyLoadedString {
         read
     }
 
-    /// Writes `bytes` at offset `at`, padding with zeros if the string is shorter than that. All
-    /// chunks in the affected units must be loaded.
+    /// Writes `bytes` at offset `at`. If the string ends before that offset, it is padded with
+    /// zeros. All chunks that overlap the affected 512-byte units must already be loaded.
     pub fn write(&mut self, mut at: usize, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let written = match self.around(at) {
@@ -121,7 +122,8 @@ impl PartiallyLoadedString {
         0
     }
 
-    /// Creates one chunk in a gap and returns how many of `bytes` were written to it.
+    /// Creates a chunk for offset `at`, which no existing chunk covers, and writes a prefix of
+    /// `bytes` to it. Returns the number of bytes written.
     fn write_in_gap(&mut self, at: usize, bytes: &[u8]) -> usize {
         let next = self.loaded.range(at..).next().map_or(usize::MAX, |(first, _)| *first);
         let end = (at + bytes.len()).min(next).min(align_to_extent(at) + EXTENT);

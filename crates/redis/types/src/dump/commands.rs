@@ -15,21 +15,21 @@ use crate::rdb::{self, EntryId, ModuleField, Object, Stream};
 type Add<'a> = dyn FnMut(Command) -> io::Result<()> + 'a;
 
 impl DumpedKey<'_> {
-    /// Calls `add` with the commands that recreate this key, replacing any existing value. The key
+    /// Calls `emit` with the commands that recreate this key, replacing any existing value. The key
     /// is the first argument of every command, and deadlines are absolute.
     ///
     /// # Errors
-    /// Returns any error from reading the value or from `add`.
-    pub fn emit_restore_commands(&self, add: &mut Add<'_>) -> io::Result<()> {
+    /// Returns any error from reading the value or from `emit`.
+    pub fn emit_restore_commands(&self, emit: &mut Add<'_>) -> io::Result<()> {
         let added = match &self.value {
-            DumpedValue::Whole(object) => return add(self.restore(object, self.expires_at)),
-            DumpedValue::Large(large) => self.add_pieces(large, add),
-            DumpedValue::Chunked(chunked) => self.add_chunks(chunked, add),
+            DumpedValue::Whole(object) => return emit(self.restore(object, self.expires_at)),
+            DumpedValue::Large(large) => self.add_pieces(large, emit),
+            DumpedValue::Chunked(chunked) => self.add_chunks(chunked, emit),
         };
         added.map_err(|error| add_key_to_error(&self.name, error))?;
         // Set the expiration last. Otherwise the key could expire midway and be recreated by the
         // next piece.
-        self.expires_at.map_or(Ok(()), |at| add(self.begin("PEXPIREAT").number_arg(at)))
+        self.expires_at.map_or(Ok(()), |at| emit(self.begin("PEXPIREAT").number_arg(at)))
     }
 
     fn add_chunks(&self, chunked: &ChunkedModuleValue<'_>, add: &mut Add<'_>) -> io::Result<()> {

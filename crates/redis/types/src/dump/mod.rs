@@ -57,7 +57,8 @@ pub struct DumpedKey<'r> {
 }
 
 pub enum DumpedValue<'r> {
-    /// A fully loaded value: either a single record or a collection that fits in one piece.
+    /// A value that has been loaded completely. It is either a single record or a collection that
+    /// is small enough to be read in one step.
     Whole(Object),
     Large(LargeValueReader<'r>),
     Chunked(ChunkedModuleValue<'r>),
@@ -89,7 +90,8 @@ pub fn open_elements_keyspace(store: &KvStore) -> aryavarth::Result<Option<Keysp
     if !store.keyspaces().iter().any(|known| known.name == name && known.kind == kind) {
         return Ok(None);
     }
-    // Check the number too, because an application may have its own keyspace with the same name.
+    // Check the keyspace number too, because an application may have its own keyspace with the same
+    // name.
     Ok(Some(store.keyspace(name, kind)?).filter(|it| it.number() == ELEMENTS.number))
 }
 
@@ -321,8 +323,8 @@ fn malformed() -> io::Error {
     invalid(ValueValidationError::Malformed)
 }
 
-/// Attaches the key name to a [`ValueValidationError`] error, turning it into an [`InvalidKey`]. Other
-/// errors are returned unchanged.
+/// Attaches the key name to a [`ValueValidationError`] error, turning it into an [`InvalidKey`].
+/// Other errors are returned unchanged.
 pub fn add_key_to_error(key: &[u8], error: io::Error) -> io::Error {
     match error.downcast::<ValueValidationError>() {
         Ok(defect) => {

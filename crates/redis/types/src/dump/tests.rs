@@ -77,8 +77,8 @@ fn large_values() -> Vec<Object> {
     ]
 }
 
-/// Builds a stream in which each block spans several elements, which the dump must keep in the same
-/// piece.
+/// Builds a stream in which each block is stored as several elements. The dump must not split the
+/// elements of one block across pieces.
 fn stream_with_divided_blocks() -> Object {
     let entry = |millis| StreamEntry {
         id: EntryId::new(millis, 0),

@@ -8,7 +8,8 @@ use crate::{chunks, json, module, stream};
 
 impl ElementRef<'_> {
     /// Returns whether this element is well-formed on its own. It may still be inconsistent with
-    /// the rest of its collection, because sets, hashes and sorted sets share the `Names` part.
+    /// the rest of its collection. Sets, hashes and sorted sets all use the `Names` part, so the
+    /// element alone does not reveal the collection's type.
     pub fn is_valid(self) -> bool {
         let suffix = self.suffix();
         let value = self.value;

@@ -37,10 +37,10 @@ pub struct CompactState {
 impl CompactState {
     pub(super) const LENGTH: usize = 3;
 
-    /// Creates the state for a collection in which `arrivals` elements have been numbered in
-    /// insertion order.
-    pub(crate) fn new(encoding: CompactEncoding, arrivals: usize) -> Option<CompactState> {
-        Some(CompactState { encoding, last: InsertionOrder(arrivals.try_into().ok()?) })
+    /// Creates the state for a compact collection. `insertion_count` is the number of elements that
+    /// have been assigned a position in the insertion order so far.
+    pub(crate) fn new(encoding: CompactEncoding, insertion_count: usize) -> Option<CompactState> {
+        Some(CompactState { encoding, last: InsertionOrder(insertion_count.try_into().ok()?) })
     }
 
     pub(super) fn encode(self) -> [u8; CompactState::LENGTH] {
@@ -60,8 +60,8 @@ impl CompactState {
         self.last > RENUMBER_THRESHOLD
     }
 
-    /// Returns the encoding state after setting an element, or `None` if the element is too long
-    /// for a compact encoding.
+    /// Returns the collection's new encoding state after an element is added or updated, or `None`
+    /// if the element is too long for a compact encoding.
     pub fn state_after_insert(
         self,
         part: CollectionPart,

@@ -27,9 +27,9 @@ pub type CollectionInconsistency = &'static str;
 pub(crate) struct MultisetChecksum(u64);
 
 impl MultisetChecksum {
-    /// Adds `times` occurrences of the element formed by concatenating `pieces`.
-    pub(crate) fn add(&mut self, pieces: &[&[u8]], times: u64) {
-        self.0 = self.0.wrapping_add(xxh3_64(&pieces.concat()).wrapping_mul(times));
+    /// Adds `occurrences` copies of the element formed by concatenating `pieces`.
+    pub(crate) fn add(&mut self, pieces: &[&[u8]], occurrences: u64) {
+        self.0 = self.0.wrapping_add(xxh3_64(&pieces.concat()).wrapping_mul(occurrences));
     }
 
     pub(crate) fn subtract(&mut self, pieces: &[&[u8]]) {
@@ -127,10 +127,12 @@ struct Tally {
     lasting: u64,
     /// The latest deadline of a field that has not expired.
     last_deadline: Option<UnixMillis>,
-    /// Compares the elements keyed by name with their secondary index by score or by deadline.
+    /// A checksum that verifies that the elements keyed by name match their secondary index, which
+    /// is ordered by score or by deadline.
     index: MultisetChecksum,
     stream: StreamConsistencyCheck,
-    /// The body length of a module-type value, or the length of a string read so far, in bytes.
+    /// For a module-type value, the length of its body in bytes. For a string, the number of bytes
+    /// read so far.
     body_length: usize,
     /// All nodes of a JSON document, which must be checked together because they reference each
     /// other.
@@ -152,8 +154,9 @@ impl Tally {
         }
     }
 
-    /// Returns the deadline at the start of `bytes` unless it has passed. Expired fields are not
-    /// checked, because their records are removed one at a time.
+    /// Returns the deadline at the start of `bytes`, or `None` if it has passed. The consistency
+    /// check skips expired fields, because their records are removed one at a time, so some may
+    /// already be gone.
     fn live(&self, bytes: &[u8]) -> Option<UnixMillis> {
         split_deadline(bytes).map(|(deadline, _)| deadline).filter(|deadline| *deadline > self.now)
     }
@@ -209,8 +212,8 @@ impl Tally {
         Ok(())
     }
 
-    /// Runs the checks that need all elements. `end` is the expiration time of the last field
-    /// according to the root.
+    /// Runs the checks that are possible only after all elements have been seen. `end` is the time
+    /// at which the last field expires, according to the collection's root record.
     fn finish(self, end: Option<UnixMillis>) -> Result<(), CollectionInconsistency> {
         if let Some(mut document) = self.document {
             return document.check_consistency();

@@ -23,7 +23,7 @@ const COMPACT_EXPIRING_FORM: u8 = 6;
 /// Length in bytes of a large collection's root record (the metadata stored under its key), without
 /// any optional fields.
 pub(crate) const LENGTH: usize = 1 + 2 + 8;
-/// Length in bytes of the metadata stored under the key of a large hash whose fields all expire.
+/// Length in bytes of the root record of a large hash in which every field has an expiration time.
 const EXPIRING_LENGTH: usize = LENGTH + 8 + 8;
 
 impl CollectionId {
@@ -35,23 +35,28 @@ impl CollectionId {
         root
     }
 
-    /// Encodes the metadata stored under the key of a large hash whose last field expires at `end`.
-    /// The key itself must have no expiration time.
-    pub fn encode_expiring_root(self, end: UnixMillis) -> Vec<u8> {
-        let mut root = [&self.encode_plain_root()[..], &end.0.to_be_bytes(), &[0; 8]].concat();
+    /// Encodes the metadata stored under the key of a large hash whose last field expires at
+    /// `last_field_expiry`. The key itself must have no expiration time.
+    pub fn encode_expiring_root(self, last_field_expiry: UnixMillis) -> Vec<u8> {
+        let mut root =
+            [&self.encode_plain_root()[..], &last_field_expiry.0.to_be_bytes(), &[0; 8]].concat();
         root[0] = EXPIRING_FORM;
         root
     }
 
-    /// Encodes an [expiring root](CollectionId::encode_expiring_root) if `end` is given and a plain
-    /// root otherwise, followed by any compact encoding state.
-    pub fn encode_root(self, end: Option<UnixMillis>, compact: Option<CompactState>) -> Vec<u8> {
-        let mut root = end.map_or_else(
+    /// Encodes an [expiring root](CollectionId::encode_expiring_root) if `last_expiry` is given and
+    /// a plain root otherwise, followed by any compact encoding state.
+    pub fn encode_root(
+        self,
+        last_expiry: Option<UnixMillis>,
+        compact: Option<CompactState>,
+    ) -> Vec<u8> {
+        let mut root = last_expiry.map_or_else(
             || self.encode_plain_root().to_vec(),
-            |end| self.encode_expiring_root(end),
+            |last_expiry| self.encode_expiring_root(last_expiry),
         );
         if let Some(compact) = compact {
-            root[0] = if end.is_some() { COMPACT_EXPIRING_FORM } else { COMPACT_FORM };
+            root[0] = if last_expiry.is_some() { COMPACT_EXPIRING_FORM } else { COMPACT_FORM };
             root.extend(compact.encode());
         }
         root
@@ -64,8 +69,8 @@ impl CollectionId {
 
     /// Returns a copy of another collection's metadata record that points to this collection
     /// instead. Expiration times and state are preserved.
-    pub fn rewrite_root_id(self, other: &[u8]) -> Vec<u8> {
-        let mut root = other.to_vec();
+    pub fn rewrite_root_id(self, source_root: &[u8]) -> Vec<u8> {
+        let mut root = source_root.to_vec();
         if let Some(id) = root.get_mut(1..LENGTH) {
             id.copy_from_slice(&self.encode_plain_root()[1..]);
         }
@@ -124,7 +129,7 @@ pub fn compact_state_from_root(root: &[u8]) -> Option<CompactState> {
 }
 
 /// Returns the expiration time set on a large collection's key. This can differ from the record's
-/// `expires_at`, because the record of a hash also expires with its last field.
+/// `expires_at`, because the record of a hash also expires when the hash's last field does.
 pub fn key_deadline(root: &[u8], expires_at: Option<UnixMillis>) -> Option<UnixMillis> {
     deadlines(root).map_or(expires_at, |(_, deadline)| deadline)
 }

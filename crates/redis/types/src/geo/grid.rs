@@ -31,13 +31,17 @@ impl Grid {
     /// The grid used by standard geohashes, which extends to the poles.
     pub(super) const STANDARD: Grid = Grid { longitude: 180.0, latitude: 90.0 };
 
-    /// Returns the cell that contains `point`, at a precision of `steps` bits per coordinate.
-    pub(super) fn cell_containing(&self, point: Point, steps: u32) -> Cell {
+    /// Returns the cell that contains `point`, at a precision of `precision_bits` bits per
+    /// coordinate.
+    pub(super) fn cell_containing(&self, point: Point, precision_bits: u32) -> Cell {
         let place = |degrees: f64, most: f64| {
-            ((degrees + most) / (most + most) * f64::from(1u32 << steps)) as u32
+            ((degrees + most) / (most + most) * f64::from(1u32 << precision_bits)) as u32
         };
         let longitude = spread(place(point.longitude, self.longitude));
-        Cell { bits: longitude << 1 | spread(place(point.latitude, self.latitude)), steps }
+        Cell {
+            bits: longitude << 1 | spread(place(point.latitude, self.latitude)),
+            steps: precision_bits,
+        }
     }
 
     pub(super) fn cell_bounds(&self, cell: Cell) -> CellBounds {
@@ -73,13 +77,14 @@ impl Cell {
 
     /// Returns the cell at the given offsets to the east and north, wrapping around at the edges of
     /// the grid.
-    pub(super) fn neighbor(self, east: i32, north: i32) -> Cell {
+    pub(super) fn neighbor(self, east_offset: i32, north_offset: i32) -> Cell {
         let moved = |place: u32, by: i32| match by {
             0 => place,
             by => place.wrapping_add_signed(by) & ((1 << self.steps) - 1),
         };
         let (longitude, latitude) = self.column_and_row();
-        let bits = spread(moved(longitude, east)) << 1 | spread(moved(latitude, north));
+        let bits =
+            spread(moved(longitude, east_offset)) << 1 | spread(moved(latitude, north_offset));
         Cell { bits, ..self }
     }
 

@@ -161,8 +161,8 @@ impl Collection for Hash {
     fn compact(&self) -> Option<CompactState> {
         match self.encoding {
             Encoding::Listpack => CompactState::new(CompactEncoding::Listpack, self.fields.len()),
-            // Reserve two insertion numbers per field, because an expiring field is stored as two
-            // elements.
+            // Reserve two positions in the insertion order for each field, because an expiring
+            // field is stored as two elements.
             Encoding::ExpiringListpack => {
                 CompactState::new(CompactEncoding::ExpiringListpack, 2 * self.fields.len())
             }

@@ -176,7 +176,7 @@ pub fn field_deadlines(packed: &[u8], now: UnixMillis) -> Vec<UnixMillis> {
 }
 
 /// Returns the expiration time set on the key of a packed hash. This can differ from the record's
-/// `expires_at`, because the record also expires with the hash's last field.
+/// `expires_at`, because the record also expires when the hash's last field does.
 pub fn key_deadline(packed: &[u8], expires_at: Option<UnixMillis>) -> Option<UnixMillis> {
     match Header::read(&mut &*packed) {
         Some(Header { end: Some(_), key_deadline, .. }) => key_deadline,
@@ -184,9 +184,9 @@ pub fn key_deadline(packed: &[u8], expires_at: Option<UnixMillis>) -> Option<Uni
     }
 }
 
-/// Embeds the key's deadline in a packed hash, returning the new bytes and their record's
-/// expiration time. Returns `None` if some field never expires, in which case the record simply
-/// expires with the key.
+/// Stores the key's deadline inside a packed hash. Returns the updated hash and the expiration time
+/// to set on its record. Returns `None` if some field never expires, in which case the record
+/// simply expires with the key.
 pub fn with_key_deadline(
     packed: &[u8],
     key_deadline: Option<UnixMillis>,

@@ -104,8 +104,8 @@ impl HyperLogLog {
     }
 
     /// Sets the size in bytes above which an update converts the sparse encoding to the dense one.
-    pub fn set_max_sparse_bytes(&mut self, longest: usize) {
-        self.longest = longest;
+    pub fn set_max_sparse_bytes(&mut self, max_bytes: usize) {
+        self.longest = max_bytes;
     }
 
     /// Returns the encoded bytes, which are stored as the key's string value.

@@ -9,15 +9,16 @@ use super::{DENSE, ESTIMATE, FORM, HEADER, HyperLogLogError, MAGIC, OUTDATED, SP
 pub struct Header([u8; HEADER]);
 
 impl Header {
-    /// Parses the header from `start`, the first bytes of a string whose total length is `length`.
+    /// Parses the header from `prefix`, the first bytes of a string whose total length is
+    /// `total_length`.
     ///
     /// # Errors
     /// Returns [`HyperLogLogError::OtherString`] if the string is not a HyperLogLog.
-    pub fn new(start: &[u8], length: usize) -> Result<Header, HyperLogLogError> {
-        let header = start.first_chunk::<HEADER>().filter(|bytes| {
+    pub fn new(prefix: &[u8], total_length: usize) -> Result<Header, HyperLogLogError> {
+        let header = prefix.first_chunk::<HEADER>().filter(|bytes| {
             bytes.starts_with(MAGIC)
                 && match bytes[FORM] {
-                    DENSE => length == HEADER + dense::SIZE,
+                    DENSE => total_length == HEADER + dense::SIZE,
                     form => form == SPARSE,
                 }
         });

@@ -52,8 +52,8 @@ impl DataType for Json {
     const RDB_VERSION: u16 = 3;
 
     fn decode(state: &[u8]) -> Option<Json> {
-        // The input need not equal its normalized form, because another release may format floats
-        // differently.
+        // Accept input that differs from its normalized form, because it may have been written by a
+        // release that formats floats differently.
         compact::from_text(state).map(Json)
     }
 

@@ -17,7 +17,8 @@ pub trait ModuleBody {
     fn write(&mut self, at: usize, bytes: &[u8]) -> Result<(), Self::Error>;
 }
 
-/// A chunk of a module value's raw bytes, with any separately stored bit changes already applied.
+/// A chunk of a module value's raw bytes. If a patch of changed bits is stored for the chunk, it
+/// has already been applied.
 #[derive(Debug)]
 pub struct Chunk {
     bytes: [u8; CHUNK],
@@ -36,8 +37,8 @@ impl Chunk {
         Chunk { bytes, patch: Some(patch), has_stored_patch: !patch.as_bytes().is_empty() }
     }
 
-    /// Returns the positions and contents of the elements to write for the modified chunk at
-    /// `start`.
+    /// Returns the position and contents of each element that must be written to store this
+    /// modified chunk. `start` is the chunk's position.
     fn elements(&self, start: usize) -> impl Iterator<Item = (usize, &[u8])> {
         let whole = self.patch.is_none().then_some((start, &self.bytes[..]));
         let patch =
@@ -114,8 +115,8 @@ impl BodyChunkCache {
     }
 }
 
-/// Splits the `length` bytes at offset `at` along chunk boundaries. Yields each chunk's offset and
-/// the overlapping range, relative to both the chunk and `at`.
+/// Splits the `length` bytes at offset `at` along chunk boundaries. For each piece, yields the
+/// offset of its chunk, its range within that chunk, and its range relative to `at`.
 fn parts(at: usize, length: usize) -> impl Iterator<Item = (usize, Range<usize>, Range<usize>)> {
     (at - at % CHUNK..at + length).step_by(CHUNK).map(move |start| {
         let from = start.max(at);

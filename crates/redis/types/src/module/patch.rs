@@ -1,4 +1,5 @@
-//! Patches, which record the few bits in which a body chunk differs from its stored record.
+//! Patches for the chunks of a module-type value. A patch lists the few bits that have changed
+//! since its chunk was last written.
 //!
 //! Adding an item to a Bloom filter changes one bit in each of several chunks. To reduce write
 //! amplification, only the patches of those chunks are written, and a chunk itself is rewritten
@@ -44,13 +45,18 @@ impl ChunkPatch {
         numbers.map(|number| (usize::from(number / 8), 1 << (number % 8)))
     }
 
-    /// Records the bits that differ between `old` and `new` at offset `at`. Returns `None` if the
+    /// Records the bits that differ between `old` and `new` at `offset`. Returns `None` if the
     /// patch would overflow.
-    pub(super) fn with_change(mut self, at: usize, old: &[u8], new: &[u8]) -> Option<ChunkPatch> {
-        for (at, (old, new)) in (at..).zip(old.iter().zip(new)) {
+    pub(super) fn with_change(
+        mut self,
+        offset: usize,
+        old: &[u8],
+        new: &[u8],
+    ) -> Option<ChunkPatch> {
+        for (offset, (old, new)) in (offset..).zip(old.iter().zip(new)) {
             let mut inverted = old ^ new;
             while inverted != 0 {
-                self.push(&(8 * at as u16 + inverted.trailing_zeros() as u16).to_le_bytes())?;
+                self.push(&(8 * offset as u16 + inverted.trailing_zeros() as u16).to_le_bytes())?;
                 inverted &= inverted - 1;
             }
         }

@@ -23,7 +23,8 @@ use crate::types::ModuleType;
 /// Length of a chunk, in bytes.
 pub const CHUNK: usize = 512;
 pub const CHUNKS: PrimaryPartRange = PrimaryPartRange::only(CollectionPart::Body);
-/// A body of up to this many bytes is always stored inline in its key's record.
+/// The body of a module-type value is always stored inline in its key's record if it is at most
+/// this many bytes long.
 pub const MAX_INLINE_BODY_LENGTH: usize = 700;
 /// Maximum body length in bytes, chosen so that a packed value and its `DUMP` payload stay below
 /// 512 MiB.
@@ -97,8 +98,8 @@ impl<'a> ModuleValueHeader<'a> {
     }
 
     /// Returns whether to send this value as [commands](ModuleValueHeader::restore_commands) that
-    /// each load one chunk. The type must support them, and `chunks` such commands must be smaller
-    /// than the whole value.
+    /// each load one chunk. This requires that the type supports such commands, and that sending
+    /// `chunks` of them takes fewer bytes than sending the whole value.
     pub fn should_restore_in_chunks(self, key: &[u8], chunks: u64) -> bool {
         let length = chunks.saturating_mul((CHUNK + key.len() + COMMAND_OVERHEAD) as u64);
         self.module_type.functions().loader.is_some() && length < self.body_length as u64
@@ -113,7 +114,8 @@ impl<'a> ModuleValueHeader<'a> {
         let mut commands = vec![cmd("DEL").arg(key), (loader.create)(key, self.state)];
         for field in rdb::module::rdb_fields(self) {
             let ModuleField::Body(range) = field else { continue };
-            // Search per field, because one chunk may overlap several fields.
+            // Search for the chunks of each field separately, because one chunk may overlap several
+            // fields.
             let first = starts.partition_point(|start| *start + CHUNK <= range.start);
             let end = starts.partition_point(|start| *start < range.end);
             let have_same_start = |a: &Element, b: &Element| {
@@ -203,19 +205,25 @@ pub(crate) fn chunk_start(chunk: ElementRef<'_>) -> Option<usize> {
     (is_valid && start < MAX_BODY).then_some(start - start % CHUNK)
 }
 
-/// Copies the overlapping bytes of a chunk into `part`, which starts at body offset `at`. A patch
-/// element is applied instead of copied, so it must come after its chunk. Returns `None` if the
-/// element is malformed or does not overlap `part`.
-pub(crate) fn copy_chunk(chunk: ElementRef<'_>, at: usize, part: &mut [u8]) -> Option<()> {
+/// Copies the bytes of a chunk that overlap `destination` into `destination`, which starts at
+/// offset `body_offset` of the value's body. If the element is a patch, it is applied to
+/// `destination` instead, so the chunk that it patches must have been copied first. Returns `None`
+/// if the element is malformed or does not overlap `destination`.
+pub(crate) fn copy_chunk(
+    chunk: ElementRef<'_>,
+    body_offset: usize,
+    destination: &mut [u8],
+) -> Option<()> {
     let start = chunk_start(chunk)?;
-    let from = start.max(at);
-    let to = (start + CHUNK).min(at + part.len());
+    let from = start.max(body_offset);
+    let to = (start + CHUNK).min(body_offset + destination.len());
     (from < to).then(|| match ChunkPatch::decode(chunk.value) {
         Some(patch) => {
             let bits =
                 patch.flipped_bits().filter(|(byte, _)| (from..to).contains(&(start + byte)));
-            bits.for_each(|(byte, mask)| part[start + byte - at] ^= mask);
+            bits.for_each(|(byte, mask)| destination[start + byte - body_offset] ^= mask);
         }
-        None => part[from - at..to - at].copy_from_slice(&chunk.value[from - start..to - start]),
+        None => destination[from - body_offset..to - body_offset]
+            .copy_from_slice(&chunk.value[from - start..to - start]),
     })
 }

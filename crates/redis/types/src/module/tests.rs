@@ -1,5 +1,5 @@
-//! Tests module support with a test-only type, which the rest of the crate knows only through its
-//! row in the table of types.
+//! Tests the support for module types, using a type that exists only in tests. The type is
+//! registered in the table of types, and the rest of the crate has no other knowledge of it.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -21,19 +21,22 @@ pub fn encode_functions(entries: &[CatalogEntry]) -> Vec<u8> {
     seal(out, VERSION)
 }
 
-/// Decodes the libraries in a `FUNCTION DUMP` payload, each of which may be at most `longest`
-/// bytes.
+/// Decodes the libraries in a `FUNCTION DUMP` payload, each of which may be at most
+/// `max_string_bytes` bytes.
 ///
 /// # Errors
 /// Fails if the payload is malformed or contains anything other than libraries.
-pub fn decode_functions(payload: &[u8], longest: usize) -> Result<Vec<CatalogEntry>, DumpError> {
+pub fn decode_functions(
+    payload: &[u8],
+    max_string_bytes: usize,
+) -> Result<Vec<CatalogEntry>, DumpError> {
     let (mut rest, _) = verify(payload)?;
     let mut entries = Vec::new();
     while let Some((kind, body)) = rest.split_first() {
         if *kind != FUNCTION {
             return Err(DumpError::NotAFunction);
         }
-        let mut reader = Reader::new(body, longest);
+        let mut reader = Reader::new(body, max_string_bytes);
         entries.push(catalog_entry_from_library(
             reader.read_string().ok_or(DumpError::Format)?.into_owned(),
         ));

@@ -20,8 +20,8 @@ use crate::catalog::{CatalogEntry, IndexEntry};
 const HEADER: &str = "#!lua name=";
 const ALIASES: &str = "local aliases = ";
 const COMMAND: &str = "local command = ";
-/// Upper bound in bytes on a library that encodes an index definition, even with the maximum number
-/// of aliases and every byte escaped.
+/// Maximum size in bytes of a function library that encodes an index definition. It suffices even
+/// if the index has the maximum number of aliases and every byte is escaped.
 const LONGEST: usize = 4 << 20;
 
 /// Converts library code into a catalog entry, recognizing libraries that encode an index

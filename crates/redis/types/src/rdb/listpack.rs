@@ -4,13 +4,13 @@
 use super::read::PackedItemSink;
 use crate::listpack::{self, Items};
 
-/// Calls `take` for each item of a listpack. Returns `None` if the listpack is malformed or `take`
-/// returns `None`.
-pub(super) fn for_each_item(bytes: &[u8], take: &mut PackedItemSink<'_>) -> Option<()> {
+/// Calls `visit` for each item of a listpack. Returns `None` if the listpack is malformed or
+/// `visit` returns `None`.
+pub(super) fn for_each_item(bytes: &[u8], visit: &mut PackedItemSink<'_>) -> Option<()> {
     if !listpack::is_valid(bytes) {
         return None;
     }
-    Items::from_listpack(bytes).try_for_each(take)
+    Items::from_listpack(bytes).try_for_each(visit)
 }
 
 #[cfg(test)]

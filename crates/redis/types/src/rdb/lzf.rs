@@ -14,16 +14,16 @@ pub(super) fn max_decompressed_length(packed: &[u8]) -> usize {
     packed.len().saturating_mul(MAX_EXPANSION)
 }
 
-/// Decompresses `packed`. Returns `None` if it is malformed or the output would exceed `longest`
-/// bytes.
-pub(super) fn decompress(packed: &[u8], longest: usize) -> Option<Vec<u8>> {
-    let mut out = Vec::with_capacity(longest.min(self::max_decompressed_length(packed)));
-    let mut rest = packed;
+/// Decompresses `compressed`. Returns `None` if it is malformed or the output would exceed
+/// `max_length` bytes.
+pub(super) fn decompress(compressed: &[u8], max_length: usize) -> Option<Vec<u8>> {
+    let mut out = Vec::with_capacity(max_length.min(self::max_decompressed_length(compressed)));
+    let mut rest = compressed;
     while let Some((control, behind)) = rest.split_first() {
         rest = match control >> 5 {
             0 => {
                 let (literal, behind) = behind.split_at_checked(usize::from(*control) + 1)?;
-                has_room(&out, literal.len(), longest)?;
+                has_room(&out, literal.len(), max_length)?;
                 out.extend_from_slice(literal);
                 behind
             }
@@ -36,7 +36,7 @@ pub(super) fn decompress(packed: &[u8], longest: usize) -> Option<Vec<u8>> {
                 };
                 let (low, behind) = behind.split_first()?;
                 let back = (usize::from(control & 0x1f) << 8 | usize::from(*low)) + 1;
-                has_room(&out, length, longest)?;
+                has_room(&out, length, max_length)?;
                 repeat(&mut out, back, length)?;
                 behind
             }

@@ -81,12 +81,12 @@ pub enum DumpError {
     NotAFunction,
 }
 
-/// Decodes a `DUMP` payload, whose strings may total at most `longest` bytes.
+/// Decodes a `DUMP` payload, whose strings may total at most `max_string_bytes` bytes.
 ///
 /// # Errors
 /// Returns a [`DumpError`] if the payload is corrupt, malformed or unsupported.
-pub fn decode(payload: &[u8], longest: usize) -> Result<Object, DumpError> {
-    value(verify(payload)?, |value| Reader::new(value, longest))
+pub fn decode(payload: &[u8], max_string_bytes: usize) -> Result<Object, DumpError> {
+    value(verify(payload)?, |value| Reader::new(value, max_string_bytes))
 }
 
 /// Like [`decode`], but reserves the memory for the value through `take_memory`.
@@ -105,8 +105,8 @@ pub fn decode_with_memory_accounting<'a>(
 ///
 /// # Errors
 /// Returns a [`DumpError`] if the payload is corrupt, malformed or unsupported.
-pub fn decode_any_version(payload: &[u8], longest: usize) -> Result<Object, DumpError> {
-    value(open(payload)?, |value| Reader::new(value, longest))
+pub fn decode_any_version(payload: &[u8], max_string_bytes: usize) -> Result<Object, DumpError> {
+    value(open(payload)?, |value| Reader::new(value, max_string_bytes))
 }
 
 /// Returns whether a `DUMP` payload contains a module-type value.

@@ -89,8 +89,8 @@ impl<'r, 'a> ModuleReader<'r, 'a> {
             }
             _ => return None,
         };
-        // Charge again for the copy in the body, because the reader accounted only for the string
-        // itself.
+        // Reserve memory for the copy that is appended to `body`. The reader has only accounted for
+        // the original string.
         self.reader.reserve_memory(bytes.len())?;
         self.body.reserve_exact(bytes.len());
         self.body.extend_from_slice(&bytes);

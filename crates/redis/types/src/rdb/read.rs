@@ -64,12 +64,12 @@ impl RdbDialect {
 
     /// Maps a type byte in this dialect to the internal type code, or returns `None` if the dialect
     /// does not use it.
-    pub(super) fn internal_type_code(self, number: u8) -> Option<u8> {
-        match (self, number) {
+    pub(super) fn internal_type_code(self, type_byte: u8) -> Option<u8> {
+        match (self, type_byte) {
             (RdbDialect::Redis, kind::VALKEY_EXPIRING_HASH) => None,
             (RdbDialect::Valkey, kind::EXPIRING_HASH_OLD) => Some(kind::VALKEY_EXPIRING_HASH),
             (RdbDialect::Valkey, kind::EXPIRING_HASH_LISTPACK_OLD..) => None,
-            _ => Some(number),
+            _ => Some(type_byte),
         }
     }
 }
@@ -78,10 +78,10 @@ impl RdbDialect {
 const PLAIN: u64 = 1;
 const PACKED: u64 = 2;
 
-/// Decodes a value of RDB type `number`, which the caller must then [validate](crate::validity).
+/// Decodes a value of RDB type `rdb_type`, which the caller must then [validate](crate::validity).
 /// Returns `None` if it is malformed or the type is unknown.
-pub(super) fn read_object(number: u8, reader: &mut Reader<'_>) -> Option<Object> {
-    Some(match number {
+pub(super) fn read_object(rdb_type: u8, reader: &mut Reader<'_>) -> Option<Object> {
+    Some(match rdb_type {
         kind::STRING => Object::String(reader.read_string()?.into_owned()),
         kind::LIST => Object::List(strings(reader)?),
         kind::LIST_ZIPLIST => Object::List(packed(reader, ziplist::for_each_ziplist_element)?),
@@ -145,7 +145,7 @@ pub(super) type PackedItemSink<'t> = dyn FnMut(Item<'_>) -> Option<()> + 't;
 /// string is malformed.
 type Unpack = fn(&[u8], &mut PackedItemSink<'_>) -> Option<()>;
 
-/// Reads a string with packed items.
+/// Reads a string that holds several packed items, and decodes them with `unpack`.
 fn packed(reader: &mut Reader<'_>, unpack: Unpack) -> Option<Vec<Vec<u8>>> {
     let bytes = reader.read_string()?;
     let mut found = Vec::new();

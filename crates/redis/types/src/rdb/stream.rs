@@ -38,8 +38,8 @@ pub(super) enum StreamLayout {
 
 impl StreamLayout {
     /// Returns the layout for an RDB type number, or `None` if it is not a stream type.
-    pub fn from_rdb_type(number: u8) -> Option<StreamLayout> {
-        Some(match number {
+    pub fn from_rdb_type(rdb_type: u8) -> Option<StreamLayout> {
+        Some(match rdb_type {
             kind::STREAM_1 => StreamLayout::First,
             kind::STREAM_2 => StreamLayout::Second,
             kind::STREAM_3 => StreamLayout::Third,

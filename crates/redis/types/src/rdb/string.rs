@@ -80,15 +80,15 @@ pub(super) struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Creates a reader whose decoded strings may total at most `longest` bytes.
-    pub(super) fn new(bytes: &'a [u8], longest: usize) -> Reader<'a> {
+    /// Creates a reader whose decoded strings may total at most `max_string_bytes` bytes.
+    pub(super) fn new(bytes: &'a [u8], max_string_bytes: usize) -> Reader<'a> {
         let memory = usize::MAX;
         Reader {
             rest: bytes,
             take_memory: None,
             memory,
             lacks_memory: false,
-            left: longest,
+            left: max_string_bytes,
             is_too_long: false,
         }
     }

@@ -220,8 +220,8 @@ impl RdbValueSummary {
         write_length(out, self.count);
     }
 
-    pub fn write_chunk(&self, piece: &Object, out: &mut Vec<u8>) {
-        match piece {
+    pub fn write_chunk(&self, chunk: &Object, out: &mut Vec<u8>) {
+        match chunk {
             Object::String(bytes) => out.extend_from_slice(bytes),
             Object::List(strings) | Object::Set(strings) => {
                 strings.iter().for_each(|string| write_string(out, string));

@@ -18,9 +18,12 @@ const END: u8 = 0xff;
 /// The marker byte that introduces a 32-bit length.
 const LONG: u8 = 0xfe;
 
-/// Calls `take` for each element of a ziplist. Returns `None` if the ziplist is malformed or `take`
-/// returns `None`.
-pub(super) fn for_each_ziplist_element(bytes: &[u8], take: &mut PackedItemSink<'_>) -> Option<()> {
+/// Calls `on_element` for each element of a ziplist. Returns `None` if the ziplist is malformed or
+/// `on_element` returns `None`.
+pub(super) fn for_each_ziplist_element(
+    bytes: &[u8],
+    on_element: &mut PackedItemSink<'_>,
+) -> Option<()> {
     let (header, mut rest) = bytes.split_at_checked(HEADER_LENGTH)?;
     if header[..4] != u32::try_from(bytes.len()).ok()?.to_le_bytes() {
         return None;
@@ -38,7 +41,7 @@ pub(super) fn for_each_ziplist_element(bytes: &[u8], take: &mut PackedItemSink<'
             return None;
         }
         let (element, length) = element(rest.get(start..)?)?;
-        take(element)?;
+        on_element(element)?;
         last_length = start + length;
         rest = rest.get(last_length..)?;
         count += 1;
@@ -77,9 +80,12 @@ fn element(bytes: &[u8]) -> Option<(Item<'_>, usize)> {
     }
 }
 
-/// Calls `take` for each integer of an intset. Fails in the same way as
+/// Calls `on_integer` for each integer of an intset. Fails in the same way as
 /// [`for_each_ziplist_element`], and also if the integers are not strictly ascending.
-pub(super) fn for_each_intset_integer(bytes: &[u8], take: &mut PackedItemSink<'_>) -> Option<()> {
+pub(super) fn for_each_intset_integer(
+    bytes: &[u8],
+    on_integer: &mut PackedItemSink<'_>,
+) -> Option<()> {
     let (width, rest) = bytes.split_first_chunk()?;
     let (count, rest) = rest.split_first_chunk()?;
     let width = usize::try_from(u32::from_le_bytes(*width)).ok()?;
@@ -91,12 +97,12 @@ pub(super) fn for_each_intset_integer(bytes: &[u8], take: &mut PackedItemSink<'_
     if !numbers.clone().is_sorted_by(|one, next| one < next) {
         return None;
     }
-    numbers.map(Item::Integer).try_for_each(take)
+    numbers.map(Item::Integer).try_for_each(on_integer)
 }
 
-/// Calls `take` alternately with the names and values of a zipmap. Like
-/// [`for_each_ziplist_element`], returns `None` if the data is malformed or `take` fails.
-pub(super) fn for_each_zipmap_item(bytes: &[u8], take: &mut PackedItemSink<'_>) -> Option<()> {
+/// Calls `visit` alternately with the names and values of a zipmap. Like
+/// [`for_each_ziplist_element`], returns `None` if the data is malformed or `visit` fails.
+pub(super) fn for_each_zipmap_item(bytes: &[u8], visit: &mut PackedItemSink<'_>) -> Option<()> {
     let (stated, mut rest) = bytes.split_first()?;
     let mut count = 0_usize;
     while *rest.first()? != END {
@@ -105,8 +111,8 @@ pub(super) fn for_each_zipmap_item(bytes: &[u8], take: &mut PackedItemSink<'_>) 
         let (length, after) = map_length(after)?;
         let (unused, after) = after.split_first()?;
         let (value, after) = after.split_at_checked(length)?;
-        take(Item::Text(name))?;
-        take(Item::Text(value))?;
+        visit(Item::Text(name))?;
+        visit(Item::Text(value))?;
         rest = after.get(usize::from(*unused)..)?;
         count += 1;
     }

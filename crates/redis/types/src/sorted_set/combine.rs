@@ -26,13 +26,13 @@ impl Aggregate {
 
     /// Combines the score accumulated so far, which is `None` for the first set, with the next
     /// set's contribution.
-    pub fn combine(self, one: Option<f64>, other: f64) -> f64 {
-        let Some(one) = one else { return nan_to_zero(other) };
+    pub fn combine(self, accumulated: Option<f64>, score: f64) -> f64 {
+        let Some(accumulated) = accumulated else { return nan_to_zero(score) };
         match self {
-            Aggregate::Sum | Aggregate::Count => nan_to_zero(one + other),
-            Aggregate::Min if other < one => other,
-            Aggregate::Max if other > one => other,
-            Aggregate::Min | Aggregate::Max => one,
+            Aggregate::Sum | Aggregate::Count => nan_to_zero(accumulated + score),
+            Aggregate::Min if score < accumulated => score,
+            Aggregate::Max if score > accumulated => score,
+            Aggregate::Min | Aggregate::Max => accumulated,
         }
     }
 }

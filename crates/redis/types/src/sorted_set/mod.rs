@@ -38,8 +38,8 @@ pub struct SortedSet {
     bytes: Vec<u8>,
     /// The members, sorted by score and then by name.
     entries: Vec<Entry>,
-    /// Whether Redis would store this set as a skip list because it has ever been too large for a
-    /// listpack.
+    /// Whether Redis would store this set as a skip list. This becomes true when the set outgrows a
+    /// listpack, and stays true even if it shrinks again.
     is_skiplist: bool,
 }
 

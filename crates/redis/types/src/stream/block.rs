@@ -71,8 +71,8 @@ pub struct BlockSummary {
 pub struct BlockIdSummary {
     /// The id of the last entry that is not deleted.
     pub last_live: Option<StreamId>,
-    /// Whether an entry follows a deleted entry with an equal or higher ID, which can happen after
-    /// `XSETID` lowers the stream's last ID.
+    /// Whether some entry's ID is less than or equal to that of an earlier, deleted entry. This can
+    /// happen after `XSETID` lowers the stream's last ID.
     pub are_reused: bool,
 }
 
@@ -297,12 +297,12 @@ impl<'a> Block<'a> {
         self.entries().last().map_or(self.first_id, |entry| entry.id)
     }
 
-    /// Marks the entries for which `is_gone` returns `true` as deleted, and returns how many were
-    /// deleted.
-    pub fn delete_matching(&mut self, mut is_gone: impl FnMut(StreamId) -> bool) -> usize {
+    /// Marks the entries for which `should_delete` returns `true` as deleted, and returns how many
+    /// were deleted.
+    pub fn delete_matching(&mut self, mut should_delete: impl FnMut(StreamId) -> bool) -> usize {
         let gone: Vec<(usize, i64)> = self
             .entries()
-            .filter(|entry| !entry.is_deleted() && is_gone(entry.id))
+            .filter(|entry| !entry.is_deleted() && should_delete(entry.id))
             .map(|entry| (entry.position, entry.flags))
             .collect();
         if gone.is_empty() {

@@ -57,15 +57,18 @@ const REMOVED: u8 = 4;
 /// list under the unused entry ID 0-0, followed by this byte.
 const CONSUMER: u8 = 1;
 /// The tag byte that identifies a record of the delivery time index. Such records are stored in a
-/// group's pending list under the unused entry ID 0-0, followed by this byte.
+/// group's pending list. Their keys contain the otherwise unused entry ID 0-0, followed by this
+/// byte.
 const DELIVERY: u8 = 2;
 
-/// Maximum combined length in bytes of a group name and a consumer name in a large stream. It
-/// leaves room in the consumer's key for a generation and an ID.
+/// Maximum combined length of a group name and a consumer name in a large stream, in bytes. The
+/// limit leaves room for the generation number and entry ID that are also part of the consumer's
+/// key.
 pub const MAX_GROUP_NAME_LENGTH: usize =
     MAX_ELEMENT_NAME_LENGTH - size_of::<u64>() - StreamId::LENGTH;
-/// The name length limit in bytes for a group whose pending entries are
-/// [indexed by delivery time](Group::is_ordered), which requires longer keys.
+/// Maximum name length in bytes for a consumer group whose pending entries are [indexed by delivery
+/// time](Group::is_ordered). The limit is lower than for other groups because that index needs
+/// longer keys.
 pub const MAX_INDEXED_GROUP_NAME_LENGTH: usize =
     MAX_GROUP_NAME_LENGTH - 1 - size_of::<i64>() - StreamId::LENGTH;
 /// The half-open range of key suffixes that contains all consumer groups.
@@ -264,8 +267,8 @@ impl<'p> PendingElement<'p> {
     }
 }
 
-/// Encodes a consumer, given its total number of pending entries and the lowest ID among those that
-/// are loaded.
+/// Encodes a consumer. `pending` is its total number of pending entries, and `first` is the lowest
+/// ID among the pending entries that have been loaded.
 fn encode_consumer(consumer: &Consumer, pending: usize, first: Option<StreamId>) -> Vec<u8> {
     let first = match (first, consumer.not_loaded) {
         (first, 0) => first.unwrap_or_default(),
@@ -312,8 +315,9 @@ pub fn is_valid_element(suffix: &[u8], value: &[u8]) -> bool {
 /// Returns whether this stream element may share a record with its neighbors, which is true only
 /// for pending entries.
 ///
-/// A command typically modifies one element of each of several other kinds. If they were packed
-/// too, it would have to rewrite a whole shared record for each.
+/// The other kinds of elements are not packed, because a typical command modifies just one element
+/// of each kind it touches. Packing would make it rewrite a whole shared record for every such
+/// element.
 pub fn is_packable(suffix: &[u8]) -> bool {
     matches!(ElementKey::parse(suffix), Some(ElementKey::Pending(..)))
 }
@@ -456,12 +460,12 @@ impl Stream<'static> {
 
     /// Records how many consumers and pending entries are stored for a group of a large stream.
     /// Must be called before the command modifies the group.
-    pub fn set_group_counts(&mut self, group: &[u8], consumers: usize, pending: usize) {
+    pub fn set_group_counts(&mut self, group: &[u8], consumer_count: usize, pending_count: usize) {
         let group = self.separate_groups().and_then(|groups| groups.get_mut(group));
         if let Some(group) = group {
             group.other_pending = 0;
-            group.other_pending = pending.saturating_sub(group.pending_count());
-            group.other_consumers = consumers.saturating_sub(group.consumers.len());
+            group.other_pending = pending_count.saturating_sub(group.pending_count());
+            group.other_consumers = consumer_count.saturating_sub(group.consumers.len());
         }
     }
 
@@ -512,8 +516,8 @@ impl Stream<'static> {
         self.elements_with(Block::is_modified)
     }
 
-    /// Encodes all loaded elements, including a block's value only if `is_written` returns `true`
-    /// for it.
+    /// Encodes all loaded elements of the stream. A block's value is included only if `is_written`
+    /// returns `true` for that block.
     fn elements_with<'s>(
         &'s self,
         is_written: fn(&Block<'static>) -> bool,

@@ -39,8 +39,8 @@ impl RedisConvertible for Stream<'static> {
     }
 
     /// Validates and normalizes the stream by converting it to an `Object` and back, without
-    /// copying its entries. This gives the same result as importing it from any other format. For
-    /// example, negative timestamps do not survive.
+    /// copying its entries. The stream is thereby normalized just as if it had been imported from
+    /// any other format. For example, negative timestamps are not preserved.
     fn admit(self) -> Result<Self, ValueValidationError> {
         let groups = self.packed_groups();
         // Decoding drops duplicate names and IDs, so re-encode the groups and compare the bytes to

@@ -29,8 +29,9 @@ pub struct Group {
     /// The group's consumers, sorted by name.
     pub consumers: Vec<Consumer>,
     pub pending: BTreeMap<StreamId, PendingEntry>,
-    /// A random number included in the keys of pending entries, so that a new group never inherits
-    /// those of an earlier group with the same name. Only large streams store it.
+    /// A random number that is part of the storage key of each pending entry. It prevents a new
+    /// group from inheriting the pending entries of an earlier group with the same name. Only large
+    /// streams store it.
     pub generation: u64,
     /// Whether a large stream also indexes this group's pending entries by delivery time, which is
     /// needed to claim idle entries.
@@ -80,32 +81,33 @@ impl Group {
 
     /// Creates a consumer at the insertion index returned by
     /// [`find_consumer`](Group::find_consumer).
-    pub fn create_consumer_at(&mut self, place: usize, name: &[u8], now: i64) {
+    pub fn create_consumer_at(&mut self, index: usize, name: &[u8], now: i64) {
         let name = name.to_vec();
         let active_at = None;
         let not_loaded = 0;
         let first = StreamId::MIN;
         self.insert_loaded_consumer(
-            place,
+            index,
             Consumer { name, seen_at: now, active_at, not_loaded, first },
         );
     }
 
-    /// Like [`create_consumer_at`](Group::create_consumer_at), but for an existing consumer loaded from the store.
-    pub fn insert_loaded_consumer(&mut self, place: usize, consumer: Consumer) {
-        self.consumers.insert(place, consumer);
-        for pending in self.pending.values_mut().filter(|pending| pending.consumer >= place) {
+    /// Like [`create_consumer_at`](Group::create_consumer_at), but for an existing consumer loaded
+    /// from the store.
+    pub fn insert_loaded_consumer(&mut self, index: usize, consumer: Consumer) {
+        self.consumers.insert(index, consumer);
+        for pending in self.pending.values_mut().filter(|pending| pending.consumer >= index) {
             pending.consumer += 1;
         }
     }
 
     /// Removes a consumer together with its pending entries, and returns the number of those
     /// entries.
-    pub fn remove_consumer_at(&mut self, place: usize) -> usize {
-        let count = self.pending_counts()[place];
-        self.consumers.remove(place);
-        self.pending.retain(|_, pending| pending.consumer != place);
-        for pending in self.pending.values_mut().filter(|pending| pending.consumer > place) {
+    pub fn remove_consumer_at(&mut self, index: usize) -> usize {
+        let count = self.pending_counts()[index];
+        self.consumers.remove(index);
+        self.pending.retain(|_, pending| pending.consumer != index);
+        for pending in self.pending.values_mut().filter(|pending| pending.consumer > index) {
             pending.consumer -= 1;
         }
         count
@@ -134,9 +136,9 @@ impl Group {
         self.pending.len() + not_loaded.sum::<usize>() + self.other_pending
     }
 
-    /// Returns the number of consumers visible to clients. This excludes the
-    /// [hidden consumer](super::RELEASED_ENTRY_HOLDER) that owns entries released by `XNACK`, which
-    /// must be loaded first in a large stream.
+    /// Returns the number of consumers visible to clients. This excludes the [hidden
+    /// consumer](super::RELEASED_ENTRY_HOLDER) that owns entries released by `XNACK`. In a large
+    /// stream, the caller must load that consumer first.
     pub fn consumer_count(&self) -> usize {
         self.consumers.iter().filter(|it| !it.holds_nacked_entries()).count() + self.other_consumers
     }

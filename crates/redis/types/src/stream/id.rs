@@ -64,13 +64,16 @@ impl StreamId {
         }
     }
 
-    /// Parses a stream ID, using `sequence` as the default if the text contains only milliseconds.
+    /// Parses a stream ID, using `default_sequence` as the default if the text contains only
+    /// milliseconds.
     ///
     /// # Errors
     /// Returns [`IdError::Invalid`] if the text is malformed or is `-` or `+`.
-    pub fn parse(text: &[u8], sequence: u64) -> Result<StreamId, IdError> {
+    pub fn parse(text: &[u8], default_sequence: u64) -> Result<StreamId, IdError> {
         let id = match text.iter().position(|byte| *byte == b'-') {
-            None => parse_number(text).map(|millis| StreamId { millis, sequence }),
+            None => {
+                parse_number(text).map(|millis| StreamId { millis, sequence: default_sequence })
+            }
             Some(dash) => parse_number(&text[..dash])
                 .zip(parse_number(&text[dash + 1..]))
                 .map(|(millis, sequence)| StreamId { millis, sequence }),
@@ -83,11 +86,11 @@ impl StreamId {
     ///
     /// # Errors
     /// Returns [`IdError::Invalid`] if the text is malformed.
-    pub fn parse_bound(text: &[u8], sequence: u64) -> Result<StreamId, IdError> {
+    pub fn parse_bound(text: &[u8], default_sequence: u64) -> Result<StreamId, IdError> {
         match text {
             b"-" => Ok(StreamId::MIN),
             b"+" => Ok(StreamId::MAX),
-            text => StreamId::parse(text, sequence),
+            text => StreamId::parse(text, default_sequence),
         }
     }
 

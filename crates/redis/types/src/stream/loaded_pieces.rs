@@ -54,8 +54,8 @@ impl<'a> Stream<'a> {
         deleted
     }
 
-    /// Removes a block if it has no live entries. Either a non-empty piece or all of the block's
-    /// pieces must be loaded.
+    /// Removes a block if it has no live entries. Only the loaded pieces of the block are examined,
+    /// so the caller must have loaded either all of them or at least one that is not empty.
     pub(super) fn remove_block_if_empty(&mut self, block_id: StreamId) {
         if self
             .blocks
@@ -72,8 +72,9 @@ impl<'a> Stream<'a> {
 
     /// Sets the stream's last ID, which must not be lower than the ID of the last live entry.
     ///
-    /// Stored pieces that start after the new ID must be loaded, and are removed. They contain only
-    /// deleted entries, and their keys could collide with those of future pieces.
+    /// This removes the stored block pieces that start after the new ID, so the caller must have
+    /// loaded them. Such pieces contain only deleted entries, and their keys could collide with
+    /// those of future pieces.
     pub fn set_last_id(&mut self, last_id: StreamId) {
         self.last_id = last_id;
         self.blocks.retain(|piece| piece.first_id <= last_id);

@@ -8,7 +8,7 @@
 //!  └─────────┴─────────────────┴───────────────┴──────────┴─────────┴─────────┴───┘
 //! ```
 //!
-//! Any idempotent [`IdempotentProducers`] are stored after the groups.
+//! If the stream has [`IdempotentProducers`], they are stored after the groups.
 //!
 //! Decoding is lazy. Parsing a [`Stream`] locates its blocks without decoding them, so an entry can
 //! be appended without reading the others, and the groups are decoded only by commands that use
@@ -90,7 +90,7 @@ enum StoredGroups<'a> {
 }
 
 /// The numbers of entries and blocks in a large stream that the command has not loaded. A block
-/// counts as loaded once its first piece is.
+/// counts as loaded as soon as its first piece has been loaded.
 #[derive(Clone, Copy, Debug, Default)]
 struct NotLoaded {
     entries: usize,
@@ -256,8 +256,8 @@ impl<'a> Stream<'a> {
         self.range_rev(StreamId::MIN, StreamId::MAX).next()
     }
 
-    /// Deletes an entry and returns whether it existed. If it is the only live entry in its piece,
-    /// the whole block must be loaded.
+    /// Deletes an entry and returns whether it existed. If the entry is the only live one in its
+    /// piece of a block, the caller must have loaded all pieces of that block.
     pub fn delete(&mut self, id: StreamId) -> bool {
         let Some(place) = self.find_block_piece_index(id) else { return false };
         let is_deleted = self.blocks[place].delete_matching(|other| other == id) > 0;

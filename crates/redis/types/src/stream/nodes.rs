@@ -17,7 +17,8 @@ pub fn count_radix_nodes(ids: impl Iterator<Item = StreamId>) -> usize {
     if keys.is_empty() { 1 } else { below(&keys, 0) }
 }
 
-/// Returns the number of nodes in the subtree for keys that share their first `depth` bytes.
+/// Returns the number of nodes in the radix subtree that holds `keys`, all of which have the same
+/// first `depth` bytes.
 fn below(keys: &[u128], depth: usize) -> usize {
     let (Some(first), Some(last)) = (keys.first(), keys.last()) else { return 0 };
     let shared = (first ^ last).leading_zeros() as usize / 8;

@@ -72,7 +72,8 @@ impl MessageRetention {
         is_valid.then_some(MessageRetention { seconds, max_size })
     }
 
-    /// Returns the lowest entry ID whose message has not expired at the wall-clock time `now`.
+    /// Returns the lowest entry ID whose idempotent message can still be retained at the
+    /// wall-clock time `now`. The messages of entries with lower IDs have expired.
     pub fn oldest_retained_id(self, now: u64) -> StreamId {
         StreamId::new(now.saturating_sub(self.seconds.saturating_mul(1000)), 0)
     }
@@ -84,7 +85,7 @@ impl Default for MessageRetention {
     }
 }
 
-/// Numbers of producers and messages that have not expired.
+/// Counts of a stream's unexpired idempotent producers and messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProducerCounts {
     pub producers: usize,
@@ -183,16 +184,16 @@ impl IdempotentProducers {
     }
 
     /// Appends the producer settings and epoch to a large stream's state record.
-    pub(super) fn write_state(&self, into: &mut Vec<u8>) {
-        self.write_settings(into);
-        write_varint(into, self.epoch);
+    pub(super) fn write_state(&self, out: &mut Vec<u8>) {
+        self.write_settings(out);
+        write_varint(out, self.epoch);
     }
 
     /// Decodes the producer section of a large stream's state record. Returns `None` if it is
     /// malformed.
-    pub(super) fn read_state(mut from: &[u8]) -> Option<Box<IdempotentProducers>> {
-        let mut producers = IdempotentProducers::read_settings(&mut from)?;
-        producers.epoch = read_varint(&mut from)?;
+    pub(super) fn read_state(mut input: &[u8]) -> Option<Box<IdempotentProducers>> {
+        let mut producers = IdempotentProducers::read_settings(&mut input)?;
+        producers.epoch = read_varint(&mut input)?;
         Some(producers)
     }
 
@@ -212,15 +213,16 @@ impl IdempotentProducers {
         packed
     }
 
-    /// Consumes the producer section of a packed stream from `from`. Returns `Some(None)` if there
+    /// Consumes the producer section of a packed stream from `input`. Returns `Some(None)` if there
     /// is none, and `None` if it is malformed.
-    pub(super) fn unpack(from: &mut &[u8]) -> Option<Option<Box<IdempotentProducers>>> {
-        let Some(rest) = from.strip_prefix(&MARK) else { return Some(None) };
-        *from = rest;
-        let mut producers = IdempotentProducers::read_settings(from)?;
-        for _ in 0..read_varint(from)? {
-            let message = IdempotentMessage { producer: read_text(from)?, name: read_text(from)? };
-            producers.ids.insert(message, StreamId::new(read_varint(from)?, read_varint(from)?));
+    pub(super) fn unpack(input: &mut &[u8]) -> Option<Option<Box<IdempotentProducers>>> {
+        let Some(rest) = input.strip_prefix(&MARK) else { return Some(None) };
+        *input = rest;
+        let mut producers = IdempotentProducers::read_settings(input)?;
+        for _ in 0..read_varint(input)? {
+            let message =
+                IdempotentMessage { producer: read_text(input)?, name: read_text(input)? };
+            producers.ids.insert(message, StreamId::new(read_varint(input)?, read_varint(input)?));
         }
         Some(Some(producers))
     }

@@ -42,23 +42,25 @@ impl Group {
 
     /// Marks an entry as pending without an owner. In a large stream, the hidden
     /// `RELEASED_ENTRY_HOLDER` consumer must be loaded.
-    pub fn nack_entry(&mut self, id: StreamId, deliveries: i64) {
+    pub fn nack_entry(&mut self, id: StreamId, delivery_count: i64) {
         let consumer = self.find_consumer(RELEASED_ENTRY_HOLDER).unwrap_or_else(|place| {
             self.create_consumer_at(place, RELEASED_ENTRY_HOLDER, 0);
             place
         });
         let delivered_at = self.consumers[consumer].seen_at.rem_euclid(RELEASE_COUNTER_LIMIT);
         self.consumers[consumer].seen_at = delivered_at + 1;
-        self.pending.insert(id, PendingEntry { consumer, delivered_at, deliveries });
+        self.pending
+            .insert(id, PendingEntry { consumer, delivered_at, deliveries: delivery_count });
     }
 
-    /// Prepares the group for export by moving released entries from the hidden holder to a
-    /// consumer with an empty name.
+    /// Prepares the group for export. Entries released by `XNACK` are internally owned by a hidden
+    /// consumer, and this reassigns them to a consumer with an empty name.
     pub(super) fn export_nacked_entries(&mut self) {
         let Ok(holder) = self.find_consumer(RELEASED_ENTRY_HOLDER) else { return };
         let released = self.pending.iter().filter(|(_, pending)| pending.consumer == holder);
-        // Clamp the delivery time to the range of the release counter. It can be a real timestamp
-        // if a client has read entries using the hidden consumer's name.
+        // For a released entry, `delivered_at` normally holds a release counter. It can hold a real
+        // timestamp if a client has read entries under the name of the hidden consumer that owns
+        // released entries, so clamp it to the counter's range.
         let exported = |pending: &PendingEntry| PendingEntry {
             consumer: 0,
             delivered_at: pending.delivered_at.min(RELEASE_COUNTER_LIMIT - 1),

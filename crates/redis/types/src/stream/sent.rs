@@ -1,5 +1,5 @@
-//! The three index elements that a large stream stores for each message of an
-//! [idempotent producer](super::producers).
+//! Indexes the messages in a large stream. The stream stores three index entries for each message
+//! from an [idempotent producer](super::producers).
 //!
 //! ```text
 //!  suffix of the key                           value   finds
@@ -62,25 +62,25 @@ impl<'k> TrackedMessage<'k> {
         self.producer.len() + self.name.len() <= MAX_MESSAGE_ID_LENGTH
     }
 
-    pub fn key_suffix(self, by: MessageIndex) -> Vec<u8> {
-        let prefix = by.prefix(self.epoch);
+    pub fn key_suffix(self, index_kind: MessageIndex) -> Vec<u8> {
+        let prefix = index_kind.prefix(self.epoch);
         let producer = sized(self.producer);
         let id = sortable_id_bytes(self.id);
-        match by {
+        match index_kind {
             MessageIndex::Name => [&prefix[..], &producer, self.name].concat(),
             MessageIndex::Producer => [&prefix[..], &producer, &id, self.name].concat(),
             MessageIndex::Age => [&prefix[..], &id, &producer, self.name].concat(),
         }
     }
 
-    pub fn element_value(self, by: MessageIndex) -> Vec<u8> {
-        if by == MessageIndex::Name { sortable_id_bytes(self.id).to_vec() } else { Vec::new() }
+    pub fn element_value(self, index: MessageIndex) -> Vec<u8> {
+        if index == MessageIndex::Name { sortable_id_bytes(self.id).to_vec() } else { Vec::new() }
     }
 
-    /// Completes a message parsed from a key suffix using the element's value. Returns `None` if
-    /// the value is malformed.
-    pub fn with_value(self, by: MessageIndex, value: &[u8]) -> Option<TrackedMessage<'k>> {
-        match by {
+    /// Takes a message that was parsed from an element's key suffix, and fills in the part that is
+    /// stored in the element's value. Returns `None` if the value is malformed.
+    pub fn with_value(self, index_kind: MessageIndex, value: &[u8]) -> Option<TrackedMessage<'k>> {
+        match index_kind {
             MessageIndex::Name => Some(TrackedMessage { id: parse_sortable_id(value)?, ..self }),
             _ => value.is_empty().then_some(self),
         }

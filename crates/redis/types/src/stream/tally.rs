@@ -22,11 +22,13 @@ pub(crate) struct StreamConsistencyCheck {
     block: Option<Block<'static>>,
     /// Each group's generation, and whether it indexes its pending entries by delivery time.
     groups: BTreeMap<Vec<u8>, (u64, bool)>,
-    /// Compares each consumer's pending count with its actual pending entries.
+    /// A checksum that verifies that each consumer's pending count matches its actual pending
+    /// entries.
     owners: MultisetChecksum,
-    /// Compares the pending entries with the delivery time index.
+    /// A checksum that verifies that the delivery time index matches the pending entries.
     deliveries: MultisetChecksum,
-    /// Compares the idempotent producers' messages with their two secondary indexes.
+    /// A checksum that verifies that the idempotent producers' messages match their two secondary
+    /// indexes.
     messages: MultisetChecksum,
     /// The names and generations of orphaned pending lists, which have neither a group nor a
     /// tombstone.

@@ -21,11 +21,12 @@ impl TrimOptions {
     }
 
     /// Returns whether this trim is guaranteed to keep part of the first block of a stream with
-    /// `count` entries. This holds even if the block has grown since `first` was computed.
-    pub fn keeps_block(self, first: BlockSummary, count: usize) -> bool {
+    /// `entry_count` entries. This holds even if the block has grown since `first_block` was
+    /// computed.
+    pub fn keeps_block(self, first_block: BlockSummary, entry_count: usize) -> bool {
         match self.threshold {
-            TrimThreshold::Length(length) => count.saturating_sub(first.count) < length,
-            TrimThreshold::Id(id) => first.last_id >= id,
+            TrimThreshold::Length(length) => entry_count.saturating_sub(first_block.count) < length,
+            TrimThreshold::Id(id) => first_block.last_id >= id,
         }
     }
 
@@ -57,7 +58,8 @@ pub enum TrimPrecision {
     Blocks { limit: Option<usize> },
 }
 
-/// A trim in progress, which decides for each block, oldest first, whether to remove it entirely.
+/// The state of a trim in progress. The trim visits the blocks from oldest to newest, and decides
+/// whether to remove each one entirely.
 #[derive(Clone, Copy, Debug)]
 pub struct TrimProgress {
     trim: TrimOptions,
@@ -111,9 +113,9 @@ impl Stream<'_> {
     }
 
     /// Removes the first block if the trim covers all of it, and returns whether it was removed.
-    pub fn trim_whole_block(&mut self, trimming: &mut TrimProgress) -> bool {
+    pub fn trim_whole_block(&mut self, progress: &mut TrimProgress) -> bool {
         let removed =
-            self.next_block_summary(StreamId::MIN).filter(|block| trimming.removes(block));
+            self.next_block_summary(StreamId::MIN).filter(|block| progress.removes(block));
         let Some(block) = removed else { return false };
         self.remove_block(block.first_id);
         true

@@ -16,10 +16,11 @@ pub struct TypeInfo {
     /// must be exactly 9 characters from letters, digits, `-` and `_`.
     pub name: &'static str,
     pub length: Option<LengthCommand>,
-    /// A command that takes only the key and whose reply the console displays as the summary of a
-    /// module-type value.
+    /// The command whose reply the console displays as the summary of a module-type value. The key
+    /// must be its only argument.
     pub summary_command: Option<&'static str>,
-    /// The encoding that `OBJECT ENCODING` reports, except for small collections and strings.
+    /// The encoding that `OBJECT ENCODING` reports for this type. It does not apply to strings or
+    /// to small collections.
     pub encoding: &'static str,
 }
 
@@ -82,7 +83,8 @@ pub(crate) struct ModuleFunctions {
     /// The module type ID in RDB files, which encodes the type's name and version.
     pub rdb_id: u64,
     pub body_length: fn(&[u8]) -> Option<usize>,
-    /// Re-encodes a state in its canonical form and returns it with the value's body length.
+    /// Converts the encoded state of a module-type value to its canonical form. Returns the new
+    /// encoding and the length of the value's body.
     pub normalize: Normalize,
     pub read_rdb: fn(&mut ModuleReader<'_, '_>) -> Option<Vec<u8>>,
     pub write_rdb: fn(&[u8]) -> Option<Vec<ModuleField>>,

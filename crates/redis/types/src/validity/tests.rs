@@ -86,7 +86,8 @@ fn the_ids_of_deleted_entries_can_be_used_again() {
     }
     stream.delete(id(1000));
     stream.set_last_id(id(1));
-    // The later entries fill the block of the deleted entry, and begin another one.
+    // Append enough entries to fill the block that contains the deleted entry and to start a new
+    // block.
     for last in 1..150 {
         let mut stored = Vec::new();
         stream.encode(&mut stored);

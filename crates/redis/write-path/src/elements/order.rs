@@ -41,7 +41,8 @@ struct Collection {
 #[derive(Debug)]
 struct Change {
     place: OperationPosition,
-    /// Caches a store version and the number of elements that the record contains in that version.
+    /// The cached number of elements in the committed form of this record, paired with the store
+    /// version from which it was read.
     stored: Cell<Option<(u64, u8)>>,
 }
 
@@ -76,25 +77,25 @@ impl<'b> UncommittedBatches<'b> {
 }
 
 impl SortedChangeIndex {
-    /// Adds a change from the newest batch, which may have replaced an earlier operation at the
-    /// same position.
-    pub fn add(&mut self, place: OperationPosition, key: &[u8], effect: WriteEffect<'_>) {
+    /// Adds a change from the newest batch. The change may have replaced an earlier operation at
+    /// the same position in that batch.
+    pub fn add(&mut self, position: OperationPosition, key: &[u8], effect: WriteEffect<'_>) {
         let Some(id) = CollectionId::from_element_key(key) else { return };
         let collection = self.0.entry(id).or_default();
         collection.widest = elements(effect).max(collection.widest);
-        if collection.places.back().is_none_or(|last| *last < place) {
-            collection.places.push_back(place);
-        } else if collection.places.get(collection.sorted).is_none_or(|first| place < *first)
+        if collection.places.back().is_none_or(|last| *last < position) {
+            collection.places.push_back(position);
+        } else if collection.places.get(collection.sorted).is_none_or(|first| position < *first)
             && (effect == WriteEffect::Remove || !collection.removed.is_empty())
         {
             // Reindex the record, because a removal may have replaced a value, or vice versa.
-            collection.insert(place, key, effect);
+            collection.insert(position, key, effect);
         }
     }
 
-    /// Merges a collection's latest changes into its sorted maps, and returns whether it has any
-    /// changes. This is done lazily because most collections are not read again before their
-    /// changes commit.
+    /// Merges a collection's latest changes into its sorted maps, and returns whether the
+    /// collection has any uncommitted changes. The merge is done lazily because most collections
+    /// are not read again before their changes commit.
     pub fn sort_collection_changes(
         &mut self,
         id: CollectionId,
@@ -253,18 +254,19 @@ impl<'s> ChangedRecords<'s> {
         keys.range::<[u8], _>((Included(from), Excluded(to))).map(move |(_, it)| self.record(it))
     }
 
-    /// Returns the number of indexes to draw from when sampling an element at random. Each
-    /// uncommitted element has exactly one index, and some indexes are unused.
+    /// Returns the size of the range from which to draw a random index when sampling an element.
+    /// Each uncommitted element corresponds to exactly one index, but some indexes correspond to no
+    /// element.
     pub fn sample_space_size(self) -> u64 {
         self.collection.places.len() as u64 * self.collection.widest
     }
 
-    /// Returns the record and the element position for the sample index `lot`, or `None` if that
-    /// index is unused.
-    pub fn record_at_sample_index(self, lot: u64) -> Option<(ChangedRecord<'s>, usize)> {
+    /// Maps the sample index `sample_index` to a record and to the position of an element within
+    /// that record. Returns `None` if the index does not correspond to any element.
+    pub fn record_at_sample_index(self, sample_index: u64) -> Option<(ChangedRecord<'s>, usize)> {
         let Collection { set, places, widest, .. } = self.collection;
-        let place = *places.get(lot.checked_div(*widest)? as usize)?;
-        let number = lot % widest;
+        let place = *places.get(sample_index.checked_div(*widest)? as usize)?;
+        let number = sample_index % widest;
         let record =
             self.record(set.get(self.operation(place).key).filter(|it| it.place == place)?);
         (number < record.elements).then_some((record, number as usize))

@@ -8,8 +8,9 @@ use aryavarth_types::elements::{CollectionId, CollectionPart, ElementRef};
 
 /// The kinds of element records that make up hashes and JSON documents.
 ///
-/// Every command that changes a JSON document also writes its key. The document's nodes are tracked
-/// anyway, because a snapshot or repair may write them after the key.
+/// For commands, it would be enough to track a JSON document's key, because every command that
+/// changes the document also writes the key. Its tree nodes must be tracked as well because a
+/// snapshot or repair may write them after the key.
 const PARTS: [CollectionPart; 4] =
     [CollectionPart::Owner, CollectionPart::Names, CollectionPart::Expiring, CollectionPart::Nodes];
 /// Memory overhead of a key in a set, in bytes, excluding the key itself.

@@ -1,4 +1,5 @@
-//! Tells each index which keys it must read, because they were written or were found by a scan.
+//! Tells each search index which keys it must read. These are the keys that have been written, and
+//! those found by a scan.
 //!
 //! A writer marks a key as pending directly if only a few indexes cover it. Other keys, and changes
 //! to collection elements, go to a shared queue and are delivered later.
@@ -31,8 +32,8 @@ pub(crate) use self::scan::{KEYS_PER_STEP, ScanProgress, scan_next_batch};
 use self::undelivered::UndeliveredChanges;
 use crate::error::Result;
 
-/// Maximum number of indexes that a writer notifies directly. A key covered by more is queued for
-/// later delivery.
+/// Maximum number of indexes that a writer notifies directly about a changed key. If more indexes
+/// cover the key, the notification is queued for later delivery.
 const MAX_DIRECT_DELIVERIES: usize = 4;
 
 #[derive(Default)]
@@ -77,8 +78,8 @@ impl Watcher for ChangeRouter {
 
 impl ChangeRouter {
     pub fn subscribe(&self, inbox: &IndexInbox) {
-        // Take the lock separately for each prefix, because it blocks writers and an index may have
-        // many prefixes.
+        // The lock blocks writers, so it must only be held briefly. An index may have many
+        // prefixes, so release the lock after adding each one.
         inbox.prefixes().for_each(|prefix| self.routes.write().add(prefix, inbox));
     }
 

@@ -21,14 +21,15 @@ const MAX_BYTES: usize = 64 << 20;
 /// Maximum memory for the pending keys of all indexes combined, in bytes. Each index stores its own
 /// copy of a key.
 const MAX_TOTAL_BYTES: usize = 128 << 20;
-/// Bytes of pending keys that each index may always use, so that a flood of writes to other indexes
-/// does not force a small one to be rebuilt.
+/// Each index may always use this many bytes for its pending keys. Without this guarantee, a flood
+/// of writes to other indexes could force a small index to be rebuilt.
 const GUARANTEED: usize = 64 << 10;
 
 /// A shared counter of the memory used by the pending keys of all indexes, in bytes.
 pub(crate) type PendingMemory = Arc<AtomicUsize>;
 
-/// A shared handle to the keys that one index has yet to read. Handles are compared by identity.
+/// A shared handle to the set of changed keys that one search index still has to process. Handles
+/// are compared by identity.
 #[derive(Clone)]
 pub(crate) struct IndexInbox(Arc<Unread>);
 
@@ -116,12 +117,12 @@ pub(crate) struct PendingKeys {
 }
 
 impl PendingKeys {
-    pub fn new(keyspace: KeyspaceNumber, total: PendingMemory) -> PendingKeys {
+    pub fn new(keyspace: KeyspaceNumber, total_memory: PendingMemory) -> PendingKeys {
         PendingKeys {
             keyspace,
             keys: BTreeSet::new(),
             bytes: 0,
-            total,
+            total: total_memory,
             has_gap: false,
             exceeded_key_limit: None,
         }
@@ -142,13 +143,13 @@ impl PendingKeys {
         self.keys.len()
     }
 
-    /// Removes and returns up to `most` keys. Taking all of them is a constant-time operation.
-    pub fn take_batch(&mut self, most: usize) -> BTreeSet<Key> {
-        if most >= self.keys.len() {
+    /// Removes and returns up to `max_keys` keys. Taking all of them is a constant-time operation.
+    pub fn take_batch(&mut self, max_keys: usize) -> BTreeSet<Key> {
+        if max_keys >= self.keys.len() {
             self.release(self.bytes);
             return std::mem::take(&mut self.keys);
         }
-        let taken: BTreeSet<_> = (0..most).filter_map(|_| self.keys.pop_first()).collect();
+        let taken: BTreeSet<_> = (0..max_keys).filter_map(|_| self.keys.pop_first()).collect();
         self.release(taken.iter().map(|key| key.len() + OVERHEAD).sum());
         taken
     }

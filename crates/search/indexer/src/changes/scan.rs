@@ -1,5 +1,6 @@
 //! A single key scan shared by all indexes that are being built. The scan is circular: an index
-//! joins at the current position, and is finished when the scan wraps around to it.
+//! joins at the current position, and is finished when the scan has wrapped around and reached that
+//! position again.
 
 use aryavarth::{Keyspace, ScanPosition};
 use aryavarth_query::DocumentType;
@@ -42,9 +43,9 @@ impl ScanProgress {
         self.found.extend(keys.into_iter().map(Into::into));
     }
 
-    /// Removes and returns up to `most` of the keys that the scan has found.
-    pub fn take_batch(&mut self, most: usize) -> impl Iterator<Item = Key> + use<> {
-        let taken = match self.found.len().saturating_sub(most) {
+    /// Removes and returns up to `max_keys` of the keys that the scan has found.
+    pub fn take_batch(&mut self, max_keys: usize) -> impl Iterator<Item = Key> + use<> {
+        let taken = match self.found.len().saturating_sub(max_keys) {
             0 => std::mem::take(&mut self.found),
             kept => self.found.split_off(kept),
         };
@@ -63,7 +64,8 @@ impl ChangeRouter {
     ) -> Result<()> {
         let _scanning = self.scanning.lock();
         let old = std::mem::replace(&mut *inbox.lock(), new);
-        // Free the old keys outside the lock, which blocks writers.
+        // Free the old keys after releasing the lock. Holding the lock blocks writers, so it must
+        // be held only briefly.
         drop(old);
         barrier().inspect_err(|_| inbox.lock().has_gap = true)?;
         let running = |other: &IndexInbox| {
@@ -75,8 +77,9 @@ impl ChangeRouter {
         Ok(())
     }
 
-    /// Advances the scan by one step if this index has run out of keys. All other indexes at the
-    /// same position receive their keys too.
+    /// Advances the shared key scan by one step if the given index has no scanned keys left to
+    /// process. The keys found are also delivered to all other indexes that are at the same scan
+    /// position.
     pub fn advance_scan_for_index(&self, inbox: &IndexInbox, keyspace: &Keyspace) -> Result<()> {
         let _scanning = self.scanning.lock();
         let due = Some(inbox.lock_scan_progress()).filter(|it| it.left > 0 && it.found.is_empty());

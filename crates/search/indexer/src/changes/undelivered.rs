@@ -1,13 +1,14 @@
-//! A queue of changes shared by all indexes. A change is removed only after it has been delivered,
-//! so several threads can deliver concurrently.
+//! A queue of changes that have yet to be delivered to the indexes. All indexes share it. A change
+//! stays in the queue until its delivery is complete, which allows several threads to deliver
+//! concurrently.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use super::{ChangedItem, KEYS_PER_STEP};
 
-/// Maximum memory for undelivered changes, in bytes. Plain keys have a lower limit, because a
-/// writer can deliver them directly instead.
+/// Maximum memory for undelivered changes, in bytes. Changes to plain keys are subject to the lower
+/// limit `MAX_WITH_KEYS`, because a writer can deliver those directly instead of queueing them.
 const MAX_BYTES: usize = 32 << 20;
 const MAX_WITH_KEYS: usize = 1 << 20;
 

@@ -81,8 +81,9 @@ impl LiveIndex {
         self.is_too_large.store(false, Ordering::Relaxed);
         self.has_failed.store(false, Ordering::Relaxed);
         let new = PendingKeys::new(supervisor.keyspace().number(), self.usage.pending_memory());
-        // A write that was reported before the pending set was reset may still be in progress. Take
-        // a snapshot, which waits until that write has been applied.
+        // A write that was reported before the set of pending keys was reset may still be in
+        // progress. Wait for it by taking a snapshot, which blocks until the write has been
+        // applied.
         self.changes
             .begin_scan(&self.inbox, new, || Ok(supervisor.data().snapshot().map(drop)?))?;
         let index = state.recovery.run_graph_operation(("loading", &self.name), || {
@@ -121,8 +122,8 @@ impl LiveIndex {
         outcome
     }
 
-    /// Indexes `keys`, removing each from the set when it is done. Also handles changes that the
-    /// store does not report, namely expirations and uncommitted writes.
+    /// Indexes `keys`, removing each key from the set once it has been indexed. Also handles
+    /// changes that the store does not report, namely expirations and uncommitted writes.
     fn read_changes<'m>(
         &self,
         state: &mut State,
@@ -132,8 +133,9 @@ impl LiveIndex {
     ) -> Result<DocumentSnapshot<'m>> {
         let moment = supervisor.moment()?;
         let mut pending = self.inbox.lock();
-        // If `SWAPDB` has changed the keyspace, the index is about to read keys from the wrong one.
-        // Mark it for a rebuild now, because a second `SWAPDB` would hide the mismatch.
+        // If `SWAPDB` has changed the database's keyspace, the index is about to read keys from the
+        // wrong keyspace. Mark the index for a rebuild now, because a second `SWAPDB` would swap
+        // them back and hide the mismatch.
         pending.has_gap |= pending.keyspace != moment.keyspace.number();
         drop(pending);
         if most == usize::MAX {
@@ -155,7 +157,7 @@ impl LiveIndex {
                     self.usage.record_backlog(keys.len().max(self.inbox.lock().len()), start);
                 }
                 // Reclaim deleted vectors first. Otherwise, replacing vectors faster than the graph
-                // is repaired would double its memory.
+                // is repaired would double the graph's memory usage.
                 if state.recovery.is_graph_maintenance_enabled()
                     && state.recovery.run_graph_operation(("repairing", &self.name), || {
                         state.index.reclaim_vector_memory()
@@ -212,16 +214,16 @@ impl LiveIndex {
         Ok(())
     }
 
-    /// Logs a key that could not be indexed, at most once per rebuild. `exceeded` is the per-key
-    /// memory limit, if that was the cause.
+    /// Logs a key that could not be indexed. Each key is logged at most once per rebuild. If the
+    /// key exceeded the per-key memory limit, `exceeded` holds that limit.
     fn record_failed_key(&self, state: &mut State, key: &[u8], exceeded: Option<usize>) {
         let logged = &mut state.logged[usize::from(exceeded.is_some())];
         let is_new = logged.len() < MAX_LOGGED && logged.insert(xxh3_64(key));
         let index = self.name.escape_ascii();
         let key = key[..key.len().min(128)].escape_ascii();
         if let Some(limit) = exceeded {
-            // Keep the lowest limit, because the setting may have been raised since an earlier key
-            // was rejected.
+            // Remember the lowest memory limit under which any key was rejected. That may not be
+            // the current limit, because the setting may have been raised in the meantime.
             let lowest = &mut self.inbox.lock().exceeded_key_limit;
             *lowest = Some(lowest.map_or(limit, |it| it.min(limit)));
         }

@@ -78,7 +78,8 @@ struct State {
 }
 
 enum Phase {
-    /// The initial scan has not started yet. It will reuse the given saved graphs.
+    /// The initial scan has not started yet. When it does, the index will reuse the given saved
+    /// vector graphs.
     New(SavedGraphs),
     /// The index is reading the keys from its initial scan, or the keys missing from its restored
     /// files.
@@ -192,9 +193,9 @@ impl LiveIndex {
     /// Brings the index up to date with the store, and locks it for a search.
     ///
     /// # Errors
-    /// Fails if `supervisor` aborts the work, a key cannot be read, or the index is too large.
-    pub fn read<'m>(&self, supervisor: &dyn IndexingContext<'m>) -> Result<IndexReadGuard<'_, 'm>> {
-        self.catch_up(supervisor).map_err(|error| match (error, self.status().percent as u64) {
+    /// Fails if `context` aborts the work, a key cannot be read, or the index is too large.
+    pub fn read<'m>(&self, context: &dyn IndexingContext<'m>) -> Result<IndexReadGuard<'_, 'm>> {
+        self.catch_up(context).map_err(|error| match (error, self.status().percent as u64) {
             (IndexerError::Search(SearchError::Timeout), percent @ ..100) => {
                 IndexerError::Building { percent }
             }
@@ -264,20 +265,16 @@ impl LiveIndex {
     }
 
     /// Performs one step of background indexing. Returns whether there was any work to do.
-    pub(crate) fn run_indexing_step(&self, supervisor: &dyn IndexingContext<'_>) -> Result<bool> {
+    pub(crate) fn run_indexing_step(&self, context: &dyn IndexingContext<'_>) -> Result<bool> {
         let Some(state) = self.state.try_read_for(LOCK_TIMEOUT) else { return Ok(true) };
-        let now = || supervisor.data().now().0;
+        let now = || context.data().now().0;
         let is_behind = match state.phase {
-            Phase::TooLarge(limit) => limit != supervisor.memory_limit(),
+            Phase::TooLarge(limit) => limit != context.memory_limit(),
             Phase::Failed => false,
             Phase::New(_) | Phase::Loading => true,
             Phase::Following => {
-                self.is_behind(
-                    &state.index,
-                    supervisor.keyspace(),
-                    now(),
-                    supervisor.memory_limit(),
-                ) || self.is_flush_due(&state, supervisor)
+                self.is_behind(&state.index, context.keyspace(), now(), context.memory_limit())
+                    || self.is_flush_due(&state, context)
             }
         };
         let has_graph_work =
@@ -288,12 +285,12 @@ impl LiveIndex {
         drop(state);
         let Some(mut state) = self.state.try_write_for(LOCK_TIMEOUT) else { return Ok(true) };
         let advanced = if is_behind {
-            self.index_next_batch(&mut state, supervisor, KEYS_PER_STEP)
+            self.index_next_batch(&mut state, context, KEYS_PER_STEP)
         } else {
             Ok(None)
         };
-        // Maintain the graphs even when keys are still pending, because under constant writes they
-        // would otherwise never be built.
+        // Work on the vector graphs even if keys are still waiting to be indexed. Otherwise, the
+        // graphs would never be built under a constant write load.
         match advanced.and_then(|_| self.work_on_graphs(&mut state)) {
             Err(IndexerError::Panicked(_)) => self.discard(&mut state),
             outcome => outcome?,
@@ -325,8 +322,8 @@ impl LiveIndex {
         }
     }
 
-    /// Restarts an index that was too large or has failed, because its keys may have changed since
-    /// then.
+    /// Retries building an index that was too large or has failed. The keys to index may have
+    /// changed since then, so the build may now succeed.
     pub fn retry_failed_build(&self) {
         // Check the flags before locking, because a healthy index may be locked for a long time.
         if !self.is_too_large.load(Ordering::Relaxed) && !self.has_failed.load(Ordering::Relaxed) {
@@ -339,22 +336,23 @@ impl LiveIndex {
     }
 
     /// Empties the index to free memory, unless a search is using it.
-    pub(crate) fn try_evict(&self, limit: usize) {
+    pub(crate) fn try_evict(&self, memory_limit: usize) {
         if let Some(mut state) = self.state.try_write_for(LOCK_TIMEOUT)
-            && self.usage.total_memory() > limit
+            && self.usage.total_memory() > memory_limit
         {
-            self.evict(&mut state, limit);
+            self.evict(&mut state, memory_limit);
         }
     }
 
-    /// Calls `take` with the index if it is fully built. Returns `None` if it is not, if the lock
-    /// times out, or if `take` panics.
-    pub(crate) fn with_complete_index<R>(&self, take: impl FnOnce(&Index) -> R) -> Option<R> {
+    /// Calls `use_index` with the index if it is fully built. Returns `None` if it is not, if the
+    /// lock times out, or if `use_index` panics.
+    pub(crate) fn with_complete_index<R>(&self, use_index: impl FnOnce(&Index) -> R) -> Option<R> {
         let state = self.state.try_read_for(SAVE_TIMEOUT)?;
         let name = self.name.escape_ascii();
-        let take =
-            || contain_panic(format_args!("saved graphs of {name}"), || take(&state.index)).ok();
-        matches!(state.phase, Phase::Following).then(take)?
+        let use_index = || {
+            contain_panic(format_args!("saved graphs of {name}"), || use_index(&state.index)).ok()
+        };
+        matches!(state.phase, Phase::Following).then(use_index)?
     }
 
     /// Returns whether the index must be rebuilt from a full scan. `limit` is the memory limit for
@@ -377,8 +375,8 @@ impl LiveIndex {
             || index.corruption_error().is_some()
     }
 
-    /// Updates the memory statistics, and empties this index if it has grown while all indexes
-    /// together exceed `limit`.
+    /// Updates the memory statistics. If this index has grown and the total memory of all indexes
+    /// exceeds `limit`, this index is emptied.
     ///
     /// A fully built index that uses no more than an equal share of the limit is not emptied. The
     /// background thread empties the largest index instead.
@@ -396,8 +394,8 @@ impl LiveIndex {
     }
 
     fn empty(&self, state: &mut State, phase: Phase) {
-        // Update the memory total first. Freeing the index is slow, and another index could
-        // otherwise be evicted needlessly.
+        // Update the total memory usage before freeing the index, which is slow. Otherwise another
+        // index could be evicted needlessly in the meantime.
         self.usage.update_sizes(None);
         self.storage.record_change();
         *self.inbox.lock_scan_progress() = ScanProgress::default();
@@ -405,7 +403,8 @@ impl LiveIndex {
         state.phase = phase;
         self.inbox.lock().has_gap = true;
         let unread = self.inbox.lock().take_batch(usize::MAX);
-        // Free the pending keys outside the lock, which blocks writers.
+        // Free the pending keys only after releasing the lock, so that writers are blocked as
+        // briefly as possible.
         drop(unread);
         self.percent.store(0, Ordering::Relaxed);
     }

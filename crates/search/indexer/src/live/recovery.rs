@@ -6,8 +6,8 @@
 //! | a trial on an empty index | none | the key is recorded as failed |
 //! | graph maintenance | rebuilt | after the second panic, vectors are no longer linked and searches scan them |
 //!
-//! A single rebuild therefore suffices for any number of values that panic regardless of the
-//! index's content.
+//! Values that cause a panic even in an empty index therefore lead to only one rebuild, no matter
+//! how many of them there are.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,12 +19,14 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::error::Result;
 
-/// Number of rebuilds after panics before an index is left empty for a while.
+/// Maximum number of times that an index is rebuilt after a panic. Once this limit is reached, the
+/// index is left empty for a while.
 const MAX_REBUILDS: usize = 8;
 /// Number of panics after which vector graph maintenance is disabled. The first panic is tolerated,
 /// because it may have been caused by a bad graph file.
 const MAX_GRAPH_PANICS: usize = 2;
-/// Maximum number of remembered documents that caused a panic. Each of them has cost one rebuild.
+/// Maximum number of documents that are excluded from the index because indexing them caused a
+/// panic. Each such panic has required one rebuild of the index.
 const MAX_EXCLUDED: usize = 1024;
 
 const KEY_FAILURE: &str = "internal error: indexing this key panicked; see the server's log";

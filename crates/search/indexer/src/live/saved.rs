@@ -23,8 +23,8 @@ pub(crate) struct IndexCheckpoint {
     keyspace: u32,
     #[prost(message, required, tag = 4)]
     index: SavedIndex,
-    /// Everything that is missing from the segments: the remainder of the scan, the pending keys
-    /// and the buffered keys.
+    /// The keys that the saved segments do not cover: those that the scan has not reached, those
+    /// waiting to be indexed, and those still in the buffer.
     #[prost(message, required, tag = 5)]
     unread: ScanProgress,
     #[prost(uint64, optional, tag = 6)]
@@ -50,7 +50,7 @@ impl IndexCheckpoint {
 
 impl LiveIndex {
     /// Captures the index for a checkpoint. Every change delivered before this call is either in
-    /// the segments or among the saved unread keys.
+    /// the segments, or has its key saved in the list of keys that have yet to be read.
     pub(crate) fn capture_checkpoint(&self) -> CheckpointCaptureOutcome {
         let Some(state) = self.state.try_read_for(SAVE_TIMEOUT) else {
             return CheckpointCaptureOutcome::NotNow;
@@ -101,8 +101,8 @@ impl LiveIndex {
         Ok(())
     }
 
-    /// Moves the pending keys into the initial scan, so that the index is not considered complete
-    /// until it has read them.
+    /// Hands the keys that are waiting to be indexed over to the initial scan, so that the index is
+    /// not considered complete until they have been indexed.
     pub(crate) fn move_pending_keys_to_scan(&self) {
         let _state = self.state.write();
         let mut keys = self.inbox.lock().take_batch(usize::MAX);

@@ -16,12 +16,12 @@ use crate::supervisor::IndexingContext;
 /// Maximum number of documents in the write buffer, which bounds how many must be reindexed after a
 /// restart.
 const MAX_BUFFERED: usize = 8192;
-/// A write buffer or an in-memory segment may use `1 / SHARE` of `search-max-memory`.
+/// The memory limit for a write buffer or an in-memory segment is `search-max-memory` divided by
+/// this value.
 const SHARE: usize = 16;
 /// Lower bound on the memory limit for a write buffer or an in-memory segment, in bytes.
 const MIN_MEMORY_SHARE: usize = 64 << 10;
-/// The combined memory limit for the write buffers of all indexes, as a multiple of one full
-/// buffer.
+/// The write buffers of all indexes together may use as much memory as this many full buffers.
 const FULL_BUFFERS: usize = 4;
 /// An idle index flushes its write buffer once the buffer is more than `1 / IDLE_SHARE` full.
 const IDLE_SHARE: usize = 32;
@@ -66,7 +66,8 @@ impl LiveIndex {
         let full = full.min(memory_share(supervisor));
         let share = self.usage.per_index_share(FULL_BUFFERS * full);
         let most = match state.activity.is_idle() {
-            // Flush early when over the memory limit, which is preferable to emptying an index.
+            // Flush early if the memory limit is exceeded, because the alternative is to free
+            // memory by emptying a whole index.
             _ if self.usage.total_memory() > supervisor.memory_limit() => {
                 full.min(MIN_MEMORY_SHARE / 4)
             }
@@ -77,7 +78,8 @@ impl LiveIndex {
         state.index.buffer_memory() > most || state.index.buffered_document_count() >= MAX_BUFFERED
     }
 
-    /// Flushes the buffer if that is due, and then [counts](LiveIndex::count_memory) the memory.
+    /// Flushes the write buffer if a flush is due, and then [updates](LiveIndex::count_memory) the
+    /// index's recorded memory usage.
     pub(super) fn enforce_memory_limit(
         &self,
         state: &mut State,
@@ -135,7 +137,8 @@ impl LiveIndex {
             let merged = plan.write(to, &|| supervisor.data().shutdown_signal().is_requested())?;
             merged.iter().try_for_each(Segment::sync).map(|()| merged)
         });
-        // Start with short lock timeouts, because a waiting writer blocks new searches.
+        // Start with a short timeout for the write lock, because new searches are blocked for as
+        // long as this thread waits for it.
         let mut timeout = LOCK_TIMEOUT;
         let mut state = loop {
             supervisor.check()?;

@@ -16,8 +16,8 @@ use super::EXTENSIONS;
 /// priority.
 const LEFT_FREE: u64 = 64 << 20;
 
-/// The name of a segment. It is random, so that files from another store or another history are
-/// never mistaken for it.
+/// The name of a segment. Names are random, so that a file from another store, or from a diverged
+/// copy of this one, is never mistaken for part of the segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SegmentName(pub u64);
 

@@ -24,12 +24,16 @@ pub(crate) struct FileWriter {
 }
 
 impl FileWriter {
-    /// Creates one file of the segment reserved by `claim`, or an in-memory file if `claim` is
-    /// `None`.
-    pub fn create(claim: Option<&SegmentFilesGuard>, extension: &str) -> io::Result<FileWriter> {
-        let path = claim.map_or_else(|| extension.into(), |claim| claim.path(extension));
+    /// Creates one file of the segment reserved by `reservation`, or an in-memory file if
+    /// `reservation` is `None`.
+    pub fn create(
+        reservation: Option<&SegmentFilesGuard>,
+        extension: &str,
+    ) -> io::Result<FileWriter> {
+        let path =
+            reservation.map_or_else(|| extension.into(), |reservation| reservation.path(extension));
         let file =
-            claim.map(|it| it.disk().open(&path, Access::CreateNew { capacity: MAX_LENGTH }));
+            reservation.map(|it| it.disk().open(&path, Access::CreateNew { capacity: MAX_LENGTH }));
         let (unwritten, checksums) = Default::default();
         Ok(FileWriter { path, file: file.transpose()?, unwritten, checksums, length: 0 })
     }

@@ -65,7 +65,7 @@ impl Expression {
     }
 
     /// Fails if evaluating the expression for `row` would read more than `MAX_INPUT` bytes.
-    pub fn check_input_size(&self, row: &Row, memory: &dyn SearchBudget) -> Result<()> {
+    pub fn check_input_size(&self, row: &Row, budget: &dyn SearchBudget) -> Result<()> {
         let mut parts = 0;
         let mut bytes = 0;
         self.each_part(&mut |part| {
@@ -76,41 +76,41 @@ impl Expression {
             }
         });
         check_limit(bytes, MAX_INPUT, "bytes that an expression reads")?;
-        memory.spend(parts / 16 + bytes / BYTES_PER_WORK_UNIT)
+        budget.spend(parts / 16 + bytes / BYTES_PER_WORK_UNIT)
     }
 
-    pub fn evaluate(&self, row: &Row, memory: &dyn SearchBudget) -> Result<Value> {
-        self.value(row, memory).map(Cow::into_owned)
+    pub fn evaluate(&self, row: &Row, budget: &dyn SearchBudget) -> Result<Value> {
+        self.value(row, budget).map(Cow::into_owned)
     }
 
     pub(super) fn value<'v>(
         &'v self,
         row: &'v Row,
-        memory: &dyn SearchBudget,
+        budget: &dyn SearchBudget,
     ) -> Result<Cow<'v, Value>> {
         let value = match self {
             Expression::Constant(value) => {
-                return memory
+                return budget
                     .spend(1 + value.memory_usage() / BYTES_PER_WORK_UNIT)
                     .map(|()| Cow::Borrowed(value));
             }
             Expression::Property(name) => {
-                return row.get_with_budget(name, memory).map(Cow::Borrowed);
+                return row.get_with_budget(name, budget).map(Cow::Borrowed);
             }
-            Expression::Not(operand) => bool_to_value(!operand.value(row, memory)?.is_truthy()),
-            Expression::Call(function, arguments) => function.call(arguments, row, memory)?,
+            Expression::Not(operand) => bool_to_value(!operand.value(row, budget)?.is_truthy()),
+            Expression::Call(function, arguments) => function.call(arguments, row, budget)?,
             Expression::Chain(first, others) => {
-                let mut left = first.value(row, memory)?;
+                let mut left = first.value(row, budget)?;
                 for (sign, right) in others {
                     left = Cow::Owned(match *sign {
                         "||" => {
-                            bool_to_value(left.is_truthy() || right.value(row, memory)?.is_truthy())
+                            bool_to_value(left.is_truthy() || right.value(row, budget)?.is_truthy())
                         }
                         "&&" => {
-                            bool_to_value(left.is_truthy() && right.value(row, memory)?.is_truthy())
+                            bool_to_value(left.is_truthy() && right.value(row, budget)?.is_truthy())
                         }
                         _ => {
-                            apply(sign, left.as_operand(), right.value(row, memory)?.as_operand())?
+                            apply(sign, left.as_operand(), right.value(row, budget)?.as_operand())?
                         }
                     });
                 }
@@ -121,8 +121,8 @@ impl Expression {
     }
 }
 
-pub(super) fn bool_to_value(yes: bool) -> Value {
-    Value::Number(u8::from(yes).into())
+pub(super) fn bool_to_value(boolean: bool) -> Value {
+    Value::Number(u8::from(boolean).into())
 }
 
 fn apply(sign: &str, left: &Value, right: &Value) -> Result<Value> {

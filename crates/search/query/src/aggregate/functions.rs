@@ -67,11 +67,13 @@ const FUNCTIONS: &[(&str, RangeInclusive<usize>, Body)] = &[
 ];
 
 impl Function {
-    pub fn find(name: &[u8], arguments: usize, offset: usize) -> Result<Function> {
+    pub fn find(name: &[u8], argument_count: usize, offset: usize) -> Result<Function> {
         let found =
             FUNCTIONS.iter().find(|(known, ..)| known.as_bytes().eq_ignore_ascii_case(name));
         let why = match found {
-            Some((_, arity, body)) if arity.contains(&arguments) => return Ok(Function(*body)),
+            Some((_, arity, body)) if arity.contains(&argument_count) => {
+                return Ok(Function(*body));
+            }
             Some(_) => "Invalid number of arguments for",
             None => "Unknown function name",
         };

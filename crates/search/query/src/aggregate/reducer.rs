@@ -173,8 +173,8 @@ impl Reducer {
         Ok(())
     }
 
-    pub(super) fn finalize(&self, all: Accumulator) -> Value {
-        let Accumulator { count, number, mut values, distinct } = all;
+    pub(super) fn finalize(&self, accumulator: Accumulator) -> Value {
+        let Accumulator { count, number, mut values, distinct } = accumulator;
         Value::Number(match self.function {
             Function::Count => count as f64,
             Function::CountDistinct => distinct.len() as f64,

@@ -35,9 +35,9 @@ pub(super) fn parse(arguments: Arguments<'_>) -> Option<Value> {
     NaiveDateTime::parse_from_str(text, pattern).or_else(midnight).ok().map(seconds)
 }
 
-/// Rounds a timestamp down to a multiple of `span` seconds.
-pub(super) fn round_down(arguments: Arguments<'_>, span: i64) -> Option<Value> {
-    Some(Value::Number((time(arguments)?.timestamp() / span * span) as f64))
+/// Rounds a timestamp down to a multiple of `interval_seconds` seconds.
+pub(super) fn round_down(arguments: Arguments<'_>, interval_seconds: i64) -> Option<Value> {
+    Some(Value::Number((time(arguments)?.timestamp() / interval_seconds * interval_seconds) as f64))
 }
 
 /// Rounds a timestamp down to the start of its month.

@@ -146,7 +146,7 @@ impl ProximityConstraint {
 }
 
 impl Pattern {
-    /// Returns the number of work units needed to match this pattern against `term`.
+    /// Returns the cost to charge to the search budget for matching this pattern against `term`.
     pub fn match_cost(&self, term: &[u8]) -> usize {
         match self {
             Pattern::Fuzzy(word, _) => 1 + term.len().min(word.len()).pow(2) / 256,

@@ -83,8 +83,8 @@ impl Parser<'_> {
         self.options.dialect == 1
     }
 
-    /// Counts a term and its size against the query limits, which a query could otherwise evade by
-    /// reusing a long parameter.
+    /// Counts a term and its size towards the query limits. Each term is counted separately, so
+    /// that a query cannot evade the limits by referring to a long parameter many times.
     pub fn charge_term_to_limits(&mut self, bytes: usize) -> Result<()> {
         (self.terms, self.bytes) = (self.terms + 1, self.bytes + bytes);
         // Charge for the linear scan that finds the term's field, and for stemming the word.

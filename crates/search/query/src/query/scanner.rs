@@ -24,9 +24,9 @@ impl<'a> Scanner<'a> {
         SearchError::syntax(self.text, self.at)
     }
 
-    pub fn consume_while(&mut self, is_passed: impl Fn(u8) -> bool) -> &'a [u8] {
+    pub fn consume_while(&mut self, predicate: impl Fn(u8) -> bool) -> &'a [u8] {
         let rest = self.remaining_input();
-        let length = rest.iter().take_while(|byte| is_passed(**byte)).count();
+        let length = rest.iter().take_while(|byte| predicate(**byte)).count();
         self.at += length;
         &rest[..length]
     }
@@ -37,34 +37,34 @@ impl<'a> Scanner<'a> {
         self.remaining_input().first().copied()
     }
 
-    /// Consumes the token `sign` if it comes next, without skipping whitespace. The comparison is
+    /// Consumes `token` if it comes next, without skipping whitespace. The comparison is
     /// case-insensitive.
-    pub fn consume_adjacent_token(&mut self, sign: &str) -> bool {
-        let start = self.remaining_input().get(..sign.len());
-        let is_next = start.is_some_and(|start| start.eq_ignore_ascii_case(sign.as_bytes()));
-        self.at += if is_next { sign.len() } else { 0 };
+    pub fn consume_adjacent_token(&mut self, token: &str) -> bool {
+        let start = self.remaining_input().get(..token.len());
+        let is_next = start.is_some_and(|start| start.eq_ignore_ascii_case(token.as_bytes()));
+        self.at += if is_next { token.len() } else { 0 };
         is_next
     }
 
-    pub fn consume_token(&mut self, sign: &str) -> bool {
+    pub fn consume_token(&mut self, token: &str) -> bool {
         self.peek();
-        self.consume_adjacent_token(sign)
+        self.consume_adjacent_token(token)
     }
 
     /// Consumes both tokens if they come next, and otherwise consumes nothing.
-    pub fn consume_token_pair(&mut self, signs: [&str; 2]) -> bool {
+    pub fn consume_token_pair(&mut self, tokens: [&str; 2]) -> bool {
         let start = self.at;
-        let are_next = signs.iter().all(|sign| self.consume_token(sign));
+        let are_next = tokens.iter().all(|sign| self.consume_token(sign));
         self.at = if are_next { self.at } else { start };
         are_next
     }
 
-    pub fn expect(&mut self, sign: &str) -> Result<()> {
-        if self.consume_token(sign) { Ok(()) } else { Err(self.syntax_error()) }
+    pub fn expect(&mut self, token: &str) -> Result<()> {
+        if self.consume_token(token) { Ok(()) } else { Err(self.syntax_error()) }
     }
 
-    pub fn read_escaped_while(&mut self, is_part: impl Fn(u8) -> bool) -> Vec<u8> {
-        let (word, length) = text::read_escaped(self.remaining_input(), is_part);
+    pub fn read_escaped_while(&mut self, predicate: impl Fn(u8) -> bool) -> Vec<u8> {
+        let (word, length) = text::read_escaped(self.remaining_input(), predicate);
         self.at += length;
         word
     }

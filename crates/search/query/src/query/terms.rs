@@ -14,8 +14,8 @@ use crate::words::parse_number;
 const LONGEST_PATTERN: usize = 1024;
 const MAX_FUZZINESS: usize = 3;
 
-/// The kind of token that starts the next subexpression, which determines the operator that it
-/// binds to.
+/// The kind of token that starts the next subexpression. It determines which operator the
+/// subexpression binds to.
 pub(super) enum LeadingToken {
     /// A plain word that is not a stop word.
     Word,
@@ -241,7 +241,8 @@ fn tag(parser: &mut Parser<'_>, scope: &TextFieldScope) -> Result<Option<Pattern
     if tag.is_empty() {
         check_empty(parser, scope)?;
     }
-    // Trim an exact tag, because the tags of documents are trimmed when they are indexed.
+    // Trim whitespace from a tag that has no wildcards, because the tags of documents are trimmed
+    // when they are indexed.
     let is_whole = (left, right) == (End::Closed, End::Closed);
     pattern(parser, left, normalized(if is_whole { tag.trim_ascii().to_vec() } else { tag }), right)
 }

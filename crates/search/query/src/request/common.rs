@@ -10,8 +10,9 @@ use crate::schema::Schema;
 use crate::text::Language;
 use crate::words::{ArgumentReader, bad_arguments_error};
 
-/// Maximum length of a result field's name, in bytes. It is limited because every row stores a
-/// copy, and a parsed JSON path is far larger than its text.
+/// Maximum length of a result field's name, in bytes. The limit bounds memory usage: every row
+/// stores a copy of the name, and a name that is a JSON path takes far more memory once it is
+/// parsed.
 const LONGEST_NAME: usize = 4096;
 
 pub(super) struct CommonOptions<'a> {

@@ -39,9 +39,9 @@ impl SearchDefaults {
     };
 }
 
-pub(super) fn check_result_limit(window: &Range<usize>, most: usize) -> Result<()> {
-    match [("LIMIT", window.len()), ("OFFSET", window.start)].iter().find(|it| it.1 > most) {
-        Some((name, _)) => Err(invalid_request(format!("{name} exceeds maximum of {most}"))),
+pub(super) fn check_result_limit(window: &Range<usize>, max_results: usize) -> Result<()> {
+    match [("LIMIT", window.len()), ("OFFSET", window.start)].iter().find(|it| it.1 > max_results) {
+        Some((name, _)) => Err(invalid_request(format!("{name} exceeds maximum of {max_results}"))),
         None => Ok(()),
     }
 }

@@ -31,7 +31,10 @@ impl Scorer {
             b"HAMMING" => Scorer::Hamming,
             b"BM25STD.NORM" => return Err(SearchError::unsupported(name)),
             _ => {
-                return Err(invalid_request(format!("No such scorer {}", sanitize_for_error(name))));
+                return Err(invalid_request(format!(
+                    "No such scorer {}",
+                    sanitize_for_error(name)
+                )));
             }
         })
     }

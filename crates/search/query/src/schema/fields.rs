@@ -12,8 +12,8 @@ const MAX_FIELDS: usize = 1024;
 /// because `ADD` is not a field type.
 const SEPARATOR: [&str; 2] = ["SCHEMA", "ADD"];
 
-/// Returns the arguments to insert before a field added by `FT.ALTER`. Because Redis rejects this
-/// separator, it is used only if the field's name could be mistaken for an option.
+/// Returns the separator arguments to insert before a field added by `FT.ALTER`. Redis rejects the
+/// separator, so the result is empty unless the field's name could be mistaken for an option.
 pub fn field_separator_arguments(identifier: &[u8]) -> &'static [&'static str] {
     let flags = [FieldKind::Text { weight: 1.0 }, FieldKind::Tag { separator: None }].map(flags_of);
     let flags = flags.into_iter().flatten().map(|flag| flag.name());

@@ -9,9 +9,9 @@ impl Index {
         self.first_deadline <= now
     }
 
-    /// Returns up to `most` keys whose expiry time is at or before `now`. A key keeps being
+    /// Returns up to `max_keys` keys whose expiry time is at or before `now`. A key keeps being
     /// returned until it is reindexed.
-    pub fn expired_keys(&mut self, now: u64, most: usize) -> Result<Vec<Vec<u8>>> {
+    pub fn expired_keys(&mut self, now: u64, max_keys: usize) -> Result<Vec<Vec<u8>>> {
         if !self.may_have_expired_keys(now) {
             return Ok(Vec::new());
         }
@@ -23,12 +23,12 @@ impl Index {
             )?;
             while let Some((term, postings)) = terms.next_with_prefix(&TermNamespace::DEADLINES.0) {
                 let deadline = decode_integer_term(term);
-                if deadline > now || expired.len() >= most {
+                if deadline > now || expired.len() >= max_keys {
                     first = first.min(deadline);
                     break;
                 }
                 postings.for_each_document(|document| {
-                    if expired.len() < most && self.current.contains(document) {
+                    if expired.len() < max_keys && self.current.contains(document) {
                         expired.push(document);
                         first = first.min(deadline);
                     }

@@ -92,8 +92,8 @@ impl Index {
             Ok(None) if deadline.is_none() => return,
             Ok(None) => self.begin_document(key, &bare, deadline),
             Err(why) => {
-                // Record the failure under a new document number, so that the next flush drops any
-                // partially added document.
+                // The document may have been partially added. Record the failure under a new
+                // document number, so that the next flush drops the partial document.
                 let number = self.begin_document(key, &bare, deadline);
                 self.failed.insert(number);
                 self.record_failure(key, &why);
@@ -139,8 +139,8 @@ impl Index {
                 writer.add(field, values, sort_key.as_deref()).is_ok()
             })
         });
-        // Adding fields can only fail on the memory limit, and checking the limit again returns the
-        // same error.
+        // Errors were discarded above. Adding a field can only fail by exceeding the memory limit,
+        // so checking the limit again reproduces any such error.
         memory.reserve(0)
     }
 

@@ -27,10 +27,10 @@ impl Layers {
         &self.segments
     }
 
-    /// Returns the layer at index `place`. The buffer comes after the last segment.
-    pub fn layer_at(&self, place: usize) -> Layer<'_> {
-        let base = self.ends[..place].last().map_or(0, |end| *end);
-        match self.segments.get(place) {
+    /// Returns the layer at `index`. The buffer comes after the last segment.
+    pub fn layer_at(&self, index: usize) -> Layer<'_> {
+        let base = self.ends[..index].last().map_or(0, |end| *end);
+        match self.segments.get(index) {
             Some(segment) => Layer::from_segment(segment, base),
             None => Layer::from_buffer(&self.buffer, base),
         }
@@ -73,8 +73,8 @@ impl Layers {
         self.buffer_memory.max(0) as usize
     }
 
-    /// Applies `change` to the buffer and measures its allocations. `change` must not retain or
-    /// free memory outside the buffer.
+    /// Applies `change` to the buffer, and attributes any resulting heap growth to the buffer.
+    /// `change` must therefore not retain or free memory that does not belong to the buffer.
     pub fn modify_buffer<R>(&mut self, change: impl FnOnce(&mut Buffer) -> R) -> R {
         let (result, growth) = measure_heap_growth(|| change(&mut self.buffer));
         self.buffer_memory += growth;

@@ -55,17 +55,17 @@ impl Index {
         self.layers.buffer().document_range().len()
     }
 
-    /// Turns the buffer into a segment. After an error, the index is unchanged.
-    pub fn flush(&mut self, to: SegmentDestination<'_>) -> Result<()> {
+    /// Writes the buffered documents to a new segment. If this fails, the index is left unchanged.
+    pub fn flush(&mut self, destination: SegmentDestination<'_>) -> Result<()> {
         let dropped = self.outdated(self.layers.buffer().document_range());
-        let segment = write(&[self.layers.buffer()], &dropped, to, &|| false)?;
+        let segment = write(&[self.layers.buffer()], &dropped, destination, &|| false)?;
         self.layers.replace_buffer(segment);
         self.renumber(&dropped);
         Ok(())
     }
 
-    /// Plans the next merge, if one is due, limiting its output to about `most_bytes`. In-memory
-    /// segments may be moved to disk, but never the reverse.
+    /// Plans the next merge, if one is due, limiting its output to about `most_bytes`. A merge may
+    /// move in-memory segments to disk, but never moves segments from disk into memory.
     pub fn plan_merge(
         &self,
         effort: MergeMode,
@@ -130,8 +130,8 @@ impl Index {
     }
 }
 
-/// Returns the old and new number of each of the sorted `documents` once the `dropped` ones are
-/// removed.
+/// Renumbers `documents`, which must be sorted, to close the gaps left by the `dropped` documents.
+/// Yields the old and new number of each document.
 fn moves(
     documents: impl Iterator<Item = u32>,
     dropped: &RoaringBitmap,

@@ -31,17 +31,18 @@ pub(super) struct SegmentSize {
 }
 
 impl SegmentSize {
-    pub fn from_segment(segment: &Segment, current: u64, most_bytes: usize) -> SegmentSize {
+    pub fn from_segment(segment: &Segment, live_documents: u64, max_bytes: usize) -> SegmentSize {
         let documents = f64::from(segment.document_count());
         let fill = (segment.term_count() as f64 / MAX_TERMS)
-            .max(segment.file_bytes() as f64 / most_bytes.clamp(1, MAX_BYTES) as f64);
-        let current = current as f64 / documents;
+            .max(segment.file_bytes() as f64 / max_bytes.clamp(1, MAX_BYTES) as f64);
+        let current = live_documents as f64 / documents;
         SegmentSize { current, fill: current * fill.max(documents / MAX_DOCUMENTS) }
     }
 }
 
-/// Chooses the longest run of segments in which none dominates in size, or else a single segment
-/// with many obsolete documents. Segments whose size is `None` are never chosen.
+/// Chooses the longest run of adjacent segments in which no single segment accounts for too much of
+/// the total size. If there is no such run, chooses one segment that has many obsolete documents.
+/// Segments whose size is `None` are never chosen.
 pub(super) fn select_segments_to_merge(
     sizes: &[Option<SegmentSize>],
     effort: MergeMode,

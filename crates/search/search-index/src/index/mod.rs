@@ -45,8 +45,8 @@ use crate::terms::TermNamespace;
 pub struct Index {
     schema: Arc<Schema>,
     layers: Layers,
-    /// The documents that have not been replaced or removed. This also includes keys that the
-    /// schema's filter currently excludes, if the filter must be re-evaluated when one of their
+    /// The documents that have not been replaced or removed. A key that the schema's filter
+    /// currently excludes is also included if the filter must be re-evaluated when one of the key's
     /// fields expires.
     current: RoaringBitmap,
     /// The documents that searches can find.
@@ -82,8 +82,8 @@ pub(crate) struct IndexSummary {
     /// The reason why `failed_key` could not be indexed.
     #[prost(string, optional, tag = 5)]
     pub failure: Option<String>,
-    /// The sorted numbers of the fields whose sort key has differed from the original value in at
-    /// least one document.
+    /// The fields whose sort key has differed from the original value in at least one document, as
+    /// a sorted list of field numbers.
     #[prost(uint32, repeated, tag = 6)]
     pub inexact: Vec<u32>,
 }
@@ -96,8 +96,8 @@ pub struct DocumentCounts {
 }
 
 impl Index {
-    /// Creates an empty index. Call [`end_loading`](Index::finish_loading) once all existing keys have
-    /// been added.
+    /// Creates an empty index. Call [`finish_loading`](Index::finish_loading) once all existing
+    /// keys have been added.
     pub fn new(schema: Arc<Schema>, graphs: &SavedGraphs) -> Index {
         let vectors = schema.fields.iter().enumerate().filter_map(|(number, field)| {
             let FieldKind::Vector(vector) = field.kind else { return None };
@@ -179,9 +179,9 @@ impl Index {
     }
 
     /// Records the most recent indexing failure, which `FT.INFO` reports.
-    pub fn record_failure(&mut self, key: &[u8], why: &str) {
+    pub fn record_failure(&mut self, key: &[u8], reason: &str) {
         (self.summary.failed_key, self.summary.failure) =
-            (Some(key.to_vec()), Some(why.to_owned()));
+            (Some(key.to_vec()), Some(reason.to_owned()));
     }
 
     /// Returns the heap memory used by the index, in bytes.
@@ -191,8 +191,8 @@ impl Index {
         self.buffer_memory() + self.bitmap_memory() + segments.chain(vectors).sum::<usize>()
     }
 
-    /// Returns the memory used by the write buffer, in bytes, which a [flush](Index::flush)
-    /// releases.
+    /// Returns the memory used by the write buffer, in bytes. A [flush](Index::flush) releases this
+    /// memory.
     pub fn buffer_memory(&self) -> usize {
         self.layers.buffer_memory()
     }
@@ -215,21 +215,22 @@ impl Index {
         self.indexed.len()
     }
 
-    /// Returns the keys of all searchable documents in `part`.
-    pub fn keys(&self, part: SlotCoverage<'_>, memory: &dyn SearchBudget) -> Result<Vec<Vec<u8>>> {
-        // Verify the files first, because the caller may delete the returned keys.
+    /// Returns the keys of all searchable documents in `slots`.
+    pub fn keys(&self, slots: SlotCoverage<'_>, budget: &dyn SearchBudget) -> Result<Vec<Vec<u8>>> {
+        // Check the index files for corruption first. The caller may delete the returned keys, so
+        // they must be correct.
         self.verify()?;
         let copy = |document| {
             let key = self.document_key(document)?;
-            memory.reserve(key.len())?;
+            budget.reserve(key.len())?;
             Ok(key.to_vec())
         };
-        self.filter_by_slots(self.indexed.clone(), part)?.iter().map(copy).collect()
+        self.filter_by_slots(self.indexed.clone(), slots)?.iter().map(copy).collect()
     }
 
-    pub fn document_counts(&self, part: SlotCoverage<'_>) -> Result<DocumentCounts> {
+    pub fn document_counts(&self, slots: SlotCoverage<'_>) -> Result<DocumentCounts> {
         let [indexed, failed] =
-            [&self.indexed, &self.failed].map(|it| self.filter_by_slots(it.clone(), part));
+            [&self.indexed, &self.failed].map(|it| self.filter_by_slots(it.clone(), slots));
         Ok(DocumentCounts { indexed: indexed?.len(), failed: failed?.len() })
     }
 

@@ -27,8 +27,9 @@ pub struct SavedIndex {
 }
 
 impl Index {
-    /// Returns the state to save, and the buffered keys that must be reindexed after restoring it.
-    /// Returns `None` if the index is transient or has an in-memory segment.
+    /// Returns the state to save, along with the keys that are still in the buffer. Those keys must
+    /// be reindexed when the state is restored. Returns `None` if the index is transient or has an
+    /// in-memory segment.
     pub fn save(&self) -> Result<Option<(SavedIndex, Vec<Vec<u8>>)>> {
         let names = self.segments().iter().map(|segment| Some(segment.name()?.0));
         let Some(segments) = names.collect::<Option<_>>().filter(|_| self.is_savable) else {
@@ -73,7 +74,7 @@ impl Index {
         Ok(Index { summary: saved.summary, first_deadline: saved.first_deadline, unloaded, ..self })
     }
 
-    /// Loads the next batch of vector codes from the segment files. Returns false if all were
+    /// Loads the next batch of quantized vectors from the segment files. Returns false if all were
     /// already loaded.
     pub fn load_vectors(&mut self) -> Result<bool> {
         let step =

@@ -1,5 +1,5 @@
-//! Collects the matching documents of one layer in any order, which is much faster than inserting
-//! each into a roaring bitmap.
+//! Collects the matching documents of one index layer, which may be added in any order. Using the
+//! collector is much faster than inserting each document into a roaring bitmap.
 
 use std::ops::Range;
 

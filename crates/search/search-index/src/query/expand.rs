@@ -17,14 +17,14 @@ use crate::terms::{
     HEADER, MAX_TERM_TEXT_LENGTH, STEM_END, TermKind, TermNamespace, stem_link_target,
 };
 
-/// An expansion limit of at least this value, which is the default, is treated as unlimited, so
-/// terms are not counted.
+/// The default limit on the number of terms that a pattern expands to. A limit this high or higher
+/// is treated as unlimited, and the terms are then not counted.
 const UNLIMITED: usize = i32::MAX as usize;
 
 /// A callback that receives the text and postings of a term.
 type TermVisitor<'s, 'r> = &'s mut dyn FnMut(&[u8], Postings<'r>) -> Result<()>;
 
-/// The words of one field and language in one layer.
+/// The words that one index layer contains for a given field and language.
 #[derive(Clone, Copy)]
 struct Vocabulary<'r> {
     layer: Layer<'r>,

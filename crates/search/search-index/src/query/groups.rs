@@ -34,7 +34,7 @@ struct Property<'r> {
 struct Group {
     key: Vec<Value>,
     accumulators: Vec<Accumulator>,
-    /// The write order of the group's oldest document, by which the groups are sorted.
+    /// The position of the group's oldest document in write order. Groups are sorted by this value.
     order: u64,
 }
 

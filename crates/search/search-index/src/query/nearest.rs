@@ -1,5 +1,6 @@
-//! Vector similarity search. The vector index provides bounds on each distance, and exact vectors
-//! are read from the store when the bounds are not enough.
+//! Vector similarity search. The vector index stores quantized vectors, so it provides only bounds
+//! on each distance. When the bounds are not precise enough, the original full-precision vectors
+//! are read from the store.
 
 use std::collections::BinaryHeap;
 
@@ -99,7 +100,8 @@ fn is_approximate(reader: Reader<'_>, to: &SimilarityQuery) -> bool {
             .is_some_and(|it| it.len() >= APPROXIMATE_FROM)
 }
 
-/// Tightens the candidates' lower bounds, so that far fewer exact vectors must be read.
+/// Raises the lower bound on each candidate's distance, so that far fewer of the original,
+/// unquantized vectors must be read.
 ///
 /// The guaranteed bounds assume that the rounding errors of all dimensions add up. In practice they
 /// mostly cancel, leaving an error that is about `sqrt(dimensions)` times smaller.

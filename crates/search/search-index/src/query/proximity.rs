@@ -66,8 +66,8 @@ impl Reader<'_> {
         Ok(close)
     }
 
-    /// Reads the positions of the alternative words in `part`. Every document must contain at least
-    /// one of them.
+    /// Reads the positions at which any of the words in `part` occur in `documents`. Each document
+    /// must contain at least one of these words.
     fn positions(self, part: &[&ExpandedWord<'_>], documents: &[u32]) -> Result<Positions> {
         let mut found = Positions::default();
         for words in part {
@@ -82,8 +82,8 @@ impl Reader<'_> {
     }
 }
 
-/// Flattens a subquery into a sequence of [word alternatives](words_of), with one element per
-/// operand of a phrase or other intersection.
+/// Flattens a subquery into a sequence with one element for each operand of a phrase or other
+/// intersection. Each element lists the [alternative words](words_of) that satisfy its operand.
 fn sequence_of<'m, 'r>(part: &'m Matches<'r>) -> Vec<Vec<&'m ExpandedWord<'r>>> {
     match &part.scoring {
         Scoring::And(parts) => parts.iter().flat_map(sequence_of).collect(),

@@ -64,8 +64,8 @@ impl Reader<'_> {
         })
     }
 
-    /// Returns the documents in `among` whose column value satisfies `accepts`. Every such document
-    /// must have a term in `range`.
+    /// Returns the documents in `among` whose value for `field` satisfies `accepts`. `range` must
+    /// be wide enough that every such document has an indexed term within it.
     fn filter(
         self,
         field: FieldNumber,
@@ -96,8 +96,9 @@ impl Reader<'_> {
         Ok(accepted)
     }
 
-    /// Returns the documents that have a term in `range`, or `None` if it is faster to check the
-    /// given number of `candidates` directly.
+    /// Uses the term dictionary to find the documents that have a term in `range`. `candidates` is
+    /// the number of candidate documents. Returns `None` if checking those directly would be
+    /// faster.
     fn by_terms(
         self,
         layer: Layer<'_>,

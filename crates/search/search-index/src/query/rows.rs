@@ -55,8 +55,8 @@ impl Index {
         part: SlotCoverage<'_>,
         host: &dyn SearchHost,
     ) -> Result<SearchResults> {
-        // Always check once, because a script can loop over searches that are too short to reach
-        // any other check.
+        // Check at least once whether the search must be aborted. A script could otherwise loop
+        // over searches that are each too short to reach any other check.
         host.check()?;
         let reader = Reader { index: self, host, part, max_terms: request.expansion.max_terms };
         let mut among = Cow::Borrowed(self.indexed_documents());
@@ -90,8 +90,8 @@ impl Index {
 const PREFETCH_BATCH: usize = 32;
 
 impl<'r> Reader<'r> {
-    /// Prefetches the next batch of documents when one is due. Call it before reading each
-    /// document, passing its index in `all` as `place`.
+    /// Prefetches documents in batches. Call this before reading each document, with `place` set to
+    /// the document's index in `all`. It does nothing unless that document starts a new batch.
     pub fn prefetch_documents(
         self,
         all: &[u32],
@@ -169,8 +169,8 @@ impl<'r> Run<'r> {
     fn list(&self, listing: &ResultOptions) -> Result<Vec<Row>> {
         let window = match self.reader.part {
             SlotCoverage::Whole => listing.window.clone(),
-            // Return all local neighbors, because only the merge can tell which are the nearest
-            // across all shards.
+            // Return all the nearest neighbors found locally. Which of them are the nearest overall
+            // is known only once the results of all shards have been merged.
             SlotCoverage::Slots(_) if self.request.query.nearest.is_some() => 0..usize::MAX,
             SlotCoverage::Slots(_) => 0..listing.window.end,
         };

@@ -67,8 +67,8 @@ impl<'r> DocumentScorer<'r> {
         self.reader.host.spend(1 + documents.len() / ITEMS_PER_WORK_UNIT)?;
         let (parts, weight) = match &matches.scoring {
             Scoring::Nothing => return Ok(vec![0.0; documents.len()]),
-            // Do not normalize by document length, so that the results of pure filters stay in
-            // write order.
+            // Give every document the same score regardless of its length, so that a query with
+            // only filters returns documents in the order in which they were written.
             Scoring::Constant => return Ok(vec![1.0; documents.len()]),
             Scoring::Words(words) => return self.word_scores(words, documents, entries),
             Scoring::And(parts) | Scoring::Or(parts) => (&parts[..], 1.0),

@@ -37,7 +37,8 @@ pub(super) struct ExpandedWord<'r> {
 }
 
 impl<'r> Reader<'r> {
-    /// Returns the terms of `words` that may occur in a batch of documents from one layer.
+    /// Returns the terms that `words` expands to, omitting those that cannot occur in any of
+    /// `documents`. All the documents must belong to the same index layer.
     pub fn candidate_terms<'w>(
         self,
         words: &'w ExpandedWord<'r>,
@@ -50,15 +51,17 @@ impl<'r> Reader<'r> {
         Ok(terms.iter().filter(|(postings, _)| postings.may_contain_any(documents)))
     }
 
-    /// Returns the documents in `among` that match `node`.
-    pub fn find_matches(self, node: &Node, among: &RoaringBitmap) -> Result<Matches<'r>> {
+    /// Returns the documents in `candidates` that match `node`.
+    pub fn find_matches(self, node: &Node, candidates: &RoaringBitmap) -> Result<Matches<'r>> {
         let constant = |documents| Matches { documents, scoring: Scoring::Constant };
         let matches = match node {
-            Node::All => constant(among.clone()),
-            Node::And(nodes, proximity) => self.intersection(nodes, *proximity, among)?,
+            Node::All => constant(candidates.clone()),
+            Node::And(nodes, proximity) => self.intersection(nodes, *proximity, candidates)?,
             Node::Or(nodes) => {
-                let parts: Vec<_> =
-                    nodes.iter().map(|it| self.find_matches(it, among)).collect::<Result<_>>()?;
+                let parts: Vec<_> = nodes
+                    .iter()
+                    .map(|it| self.find_matches(it, candidates))
+                    .collect::<Result<_>>()?;
                 let documents = parts.iter().map(|part| &part.documents).union();
                 // Give a union of constant-score conditions one constant score, because a long list
                 // of tags would otherwise make scoring expensive.
@@ -68,35 +71,37 @@ impl<'r> Reader<'r> {
                 }
             }
             Node::Not(node) => {
-                let documents = among - self.find_matches(node, among)?.documents;
+                let documents = candidates - self.find_matches(node, candidates)?.documents;
                 Matches { documents, scoring: Scoring::Nothing }
             }
             Node::Optional(node) => {
-                let scoring = Scoring::Optional(self.find_matches(node, among)?.into());
-                Matches { documents: among.clone(), scoring }
+                let scoring = Scoring::Optional(self.find_matches(node, candidates)?.into());
+                Matches { documents: candidates.clone(), scoring }
             }
             Node::Weighted(weight, node) => {
-                let part = self.find_matches(node, among)?;
+                let part = self.find_matches(node, candidates)?;
                 let documents = part.documents.clone();
                 Matches { documents, scoring: Scoring::Weighted(*weight, part.into()) }
             }
-            Node::Term(fields, pattern) => self.term(fields, pattern, among)?,
-            Node::Range(field, range) => constant(self.match_numeric_range(*field, *range, among)?),
-            Node::Circle(field, center, radius) => {
-                constant(self.match_geo_radius(*field, *center, *radius, among)?)
+            Node::Term(fields, pattern) => self.term(fields, pattern, candidates)?,
+            Node::Range(field, range) => {
+                constant(self.match_numeric_range(*field, *range, candidates)?)
             }
-            Node::Missing(field) => constant(self.lacking(*field)? & among),
+            Node::Circle(field, center, radius) => {
+                constant(self.match_geo_radius(*field, *center, *radius, candidates)?)
+            }
+            Node::Missing(field) => constant(self.lacking(*field)? & candidates),
             Node::Similar(to) => Matches {
                 documents: nearest::find_within_radius(
                     self,
                     to,
-                    &self.index.filter_by_slots(among.clone(), self.part)?,
+                    &self.index.filter_by_slots(candidates.clone(), self.part)?,
                 )?,
                 scoring: Scoring::Nothing,
             },
         };
         let bytes = matches.documents.serialized_size();
-        self.host.spend(1 + among.len() as usize / 4096 + bytes / BYTES_PER_WORK_UNIT)?;
+        self.host.spend(1 + candidates.len() as usize / 4096 + bytes / BYTES_PER_WORK_UNIT)?;
         Ok(matches)
     }
 

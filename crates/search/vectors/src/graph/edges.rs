@@ -29,9 +29,9 @@ impl Edges {
         Edges { lists, incoming, max_degree, weak: Mutex::default() }
     }
 
-    pub fn grow_to(&mut self, slots: u32) {
-        self.lists.grow_to(slots);
-        self.incoming.grow_to(slots);
+    pub fn grow_to(&mut self, slot_count: u32) {
+        self.lists.grow_to(slot_count);
+        self.incoming.grow_to(slot_count);
     }
 
     pub fn memory_usage(&self) -> usize {

@@ -45,9 +45,9 @@ pub(crate) struct Graph {
 }
 
 impl Graph {
-    pub fn new(coder: Quantizer, options: GraphOptions) -> Graph {
-        // HNSW allows 2 * M edges. Here an adjacency list may grow slightly beyond that, and is
-        // then pruned to below it.
+    pub fn new(quantizer: Quantizer, options: GraphOptions) -> Graph {
+        // HNSW allows 2 * M edges per node. Here, an adjacency list may grow slightly beyond that
+        // limit, and is then pruned to fewer than 2 * M edges.
         let m = options.m.clamp(8, 64);
         let pruned_degree = 2 * m - m / 2;
         let max_degree = 2 * m + m / 4;
@@ -59,7 +59,7 @@ impl Graph {
             .build()
             .expect("the degrees and the list are clamped to valid values");
         Graph {
-            library: DiskANNIndex::new(config, Store::new(coder, max_degree), None),
+            library: DiskANNIndex::new(config, Store::new(quantizer, max_degree), None),
             options,
             passable: RoaringBitmap::new(),
             unlinked: RoaringBitmap::new(),
@@ -98,7 +98,7 @@ impl Graph {
     }
 
     /// Returns the node for a new vector, reusing the saved node with the same fingerprint if there
-    /// is one. The caller must store the code.
+    /// is one. The caller must store the quantized vector.
     pub fn add(&mut self, fingerprint: u64) -> u32 {
         if let Some(node) = self.find_saved_node(fingerprint) {
             self.store_mut().states[node] = GraphNodeState::Linked;

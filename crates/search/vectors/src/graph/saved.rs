@@ -54,8 +54,9 @@ impl Graph {
         output.write_all(&checksum.digest().to_le_bytes())
     }
 
-    /// Loads saved nodes into an empty graph, where they wait to be claimed by their vectors.
-    /// Returns `None` if the data is invalid, in which case the graph must be discarded.
+    /// Loads saved nodes into an empty graph. Each node is matched with its vector when that vector
+    /// is added again. Returns `None` if the data is invalid, in which case the graph must be
+    /// discarded.
     pub fn load(&mut self, saved: &[u8]) -> Option<()> {
         let (mut bytes, checksum) = saved.split_last_chunk()?;
         if *checksum != self.checksum(bytes) {
@@ -118,8 +119,9 @@ impl Graph {
         self.choose_entry_points();
     }
 
-    /// Discards all saved edges. When most saved nodes are gone, relinking the rest costs no more
-    /// than a repair and gives a better graph.
+    /// Discards all edges of the saved graph. If most of its nodes no longer exist, linking the
+    /// remaining nodes from scratch costs no more than repairing their edges, and gives a better
+    /// graph.
     fn forget_edges(&mut self, saved: std::ops::Range<u32>) {
         let store = &mut self.library.data_provider;
         store.edges = super::edges::Edges::new(store.edges.max_degree);

@@ -32,7 +32,8 @@ impl Graph {
     }
 
     /// Searches the graph for the nearest nodes, including those that the filter rejects. Returns
-    /// `None` if a scan is cheaper or necessary.
+    /// `None` if the caller should scan all vectors instead, because that is cheaper or the graph
+    /// cannot be used.
     fn explore(
         &self,
         shortlist: &CandidateSet<'_>,
@@ -61,8 +62,8 @@ impl Graph {
             Some(effort) => effort.max(wanted) as f64 * dilution,
             None => margin + 2.0 * wanted as f64 * dilution,
         } as usize;
-        // Stop widening once a scan would be cheaper. Each list entry costs about as much as
-        // scanning one node's neighbors.
+        // Stop enlarging the candidate list once an exhaustive scan would be cheaper. Each entry in
+        // the list costs about as much as scanning one node's neighbors.
         let longest = MAX_LIST.min(accepted as usize / degree);
         while length <= longest {
             let Ok(knn) = Knn::new(length, None) else { break };
@@ -85,8 +86,8 @@ impl Graph {
             let is_enough = match shortlist.goal {
                 SearchGoal::Nearest(k) => self.has_nearest(shortlist, &found, k),
                 SearchGoal::Within { radius, epsilon } => {
-                    // The farther half of the list must be outside the radius, or the search may
-                    // have missed nodes inside it.
+                    // Stop only if the more distant half of the candidates lies outside the radius.
+                    // Otherwise the search may have missed nodes within the radius.
                     let middle = self.nodes().quantized_vector(*found[length / 2].id());
                     query.coarse_distance_bounds(middle).at_least > radius + radius.abs() * epsilon
                 }

@@ -34,9 +34,9 @@ pub(super) struct Store {
 }
 
 impl Store {
-    pub fn new(coder: Quantizer, max_degree: usize) -> Store {
+    pub fn new(quantizer: Quantizer, max_degree: usize) -> Store {
         Store {
-            nodes: Nodes::new(coder),
+            nodes: Nodes::new(quantizer),
             edges: Edges::new(max_degree),
             states: Rows::new(1),
             entries: Vec::new(),

@@ -18,8 +18,8 @@ const REPLACEMENTS: usize = 2;
 /// Freeing deleted nodes requires reading every edge, so it starts only once more than
 /// `1 / SWEEP_RATIO` of the nodes are waiting to be freed.
 const SWEEP_RATIO: u64 = 64;
-/// Deleted nodes need to be reclaimed once there is one for every this many live vectors, and at
-/// least `FEWEST_DEAD` in total.
+/// Deleted graph nodes need to be reclaimed once their number reaches the number of live vectors
+/// divided by this value, provided that there are at least `FEWEST_DEAD` of them.
 const DEAD_RATIO: usize = 16;
 const FEWEST_DEAD: usize = 256;
 /// A node is relinked if a sweep leaves it with fewer outgoing edges than this.
@@ -36,8 +36,8 @@ pub(super) struct DeletionSweep {
 }
 
 impl DeletionSweep {
-    pub fn for_orphaned_nodes(doomed: RoaringBitmap) -> DeletionSweep {
-        DeletionSweep { holes: doomed.len(), doomed, next: 0 }
+    pub fn for_orphaned_nodes(orphaned_nodes: RoaringBitmap) -> DeletionSweep {
+        DeletionSweep { holes: orphaned_nodes.len(), doomed: orphaned_nodes, next: 0 }
     }
 }
 
@@ -95,8 +95,8 @@ impl Graph {
         self.detached.len() * SWEEP_RATIO > self.passable.len()
     }
 
-    /// Returns whether every traversable node has been removed. Such nodes need no repair, and new
-    /// nodes are not linked to them.
+    /// Returns whether all the nodes that a search can traverse are marked as removed. In that case
+    /// their edges need no repair, and new nodes are not linked to them.
     fn is_obsolete(&self) -> bool {
         !self.removed.is_empty() && self.removed.len() == self.passable.len()
     }
@@ -156,8 +156,8 @@ impl Graph {
             sweep.next += 1;
             self.drop_dead_edges(node);
         } else if let Some(node) = sweep.doomed.max() {
-            // Leftover nodes from a saved graph can point to each other. This one still has
-            // incoming edges, so it must wait for the next sweep.
+            // Leftover nodes from a saved graph can point to each other. If this node still has
+            // incoming edges, it cannot be freed until the next sweep.
             sweep.doomed.remove(node);
             store.edges.replace(node, &[]);
             if store.edges.in_degree(node) == 0 {

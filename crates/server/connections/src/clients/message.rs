@@ -73,20 +73,20 @@ impl PushContent {
 
     /// Returns whether a client with this subscription state and protocol should still receive the
     /// message.
-    pub fn should_deliver_to(&self, receiver: Option<&PushState>, protocol: Protocol) -> bool {
+    pub fn should_deliver_to(&self, push_state: Option<&PushState>, protocol: Protocol) -> bool {
         match self {
             PushContent::Message { kind, name, .. } => {
-                receiver.is_some_and(|it| it.subscriptions.contains(*kind, name))
+                push_state.is_some_and(|it| it.subscriptions.contains(*kind, name))
             }
             // RESP2 has no push type, so invalidations can only be sent to a client in subscriber
             // mode.
             PushContent::Invalidation(_) => {
                 protocol == Protocol::Three
-                    || receiver.is_some_and(|it| !it.subscriptions.is_empty())
+                    || push_state.is_some_and(|it| !it.subscriptions.is_empty())
             }
             PushContent::BrokenRedirection(_) => protocol == Protocol::Three,
             PushContent::Unaddressed(_) => false,
-            PushContent::Line(_) => receiver.is_some_and(|it| it.is_monitor),
+            PushContent::Line(_) => push_state.is_some_and(|it| it.is_monitor),
         }
     }
 }

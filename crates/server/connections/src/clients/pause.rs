@@ -27,9 +27,9 @@ const SHUTDOWN_CHECK: u64 = 20;
 
 impl ClientPause {
     /// Begins a pause, or extends the current one.
-    pub fn begin(&self, which: PauseMode, span: Duration) {
-        let until = (clock::monotonic_now() + span).as_millis() as u64;
-        match which {
+    pub fn begin(&self, mode: PauseMode, duration: Duration) {
+        let until = (clock::monotonic_now() + duration).as_millis() as u64;
+        match mode {
             PauseMode::All => self.all.fetch_max(until, Ordering::AcqRel),
             PauseMode::Writes => self.writes.fetch_max(until, Ordering::AcqRel),
         };
@@ -48,8 +48,8 @@ impl ClientPause {
         self.is_stopping.store(false, Ordering::Release);
     }
 
-    /// Returns whether a pause may be in effect. This fast check does not consider whether its
-    /// deadline has passed.
+    /// Returns whether a client pause may be in effect. To stay fast, this does not check whether
+    /// the pause has already expired.
     #[inline(always)]
     pub fn may_be_active(&self) -> bool {
         self.all.load(Ordering::Acquire) != 0

@@ -17,7 +17,8 @@ use aryavarth_os::process::thread_blocks_read;
 
 /// Commands that take at least this long are suspected of having blocked on the disk.
 const SLOW_COMMAND_THRESHOLD: Duration = Duration::from_micros(100);
-/// How long a worker keeps checking that records are in memory after it has blocked on the disk.
+/// After a worker has blocked on the disk, it checks for this long whether records are in memory
+/// before reading them.
 const RESIDENCY_CHECK_PERIOD: Duration = Duration::from_secs(2);
 /// After this many consecutive requests are served entirely from memory, a worker stops checking
 /// whether records are in memory before reading them.
@@ -46,8 +47,9 @@ impl ColdReadDetector {
         now < self.until.get()
     }
 
-    /// Records the duration of a command that this thread has run. Does nothing if the worker
-    /// already checks that records are in memory.
+    /// Records the duration of a command that this thread has run, to detect whether it waited for
+    /// the disk. Does nothing if the worker is already checking that records are in memory before
+    /// it reads them.
     #[inline]
     pub fn record_duration(
         &self,

@@ -25,8 +25,8 @@ pub struct PeerSessionState {
     pub scope: Option<Box<KeyScope>>,
     /// ID of the `WATCH` state that an earlier call saved and that this session resumes.
     pub resumed_watch: Option<u64>,
-    /// ID under which the session's `WATCH` state is saved when the call finishes, so that a later
-    /// call can resume it.
+    /// ID under which the session's `WATCH` state is saved when the peer's call finishes, so that a
+    /// later call can restore that state.
     pub parking: Option<u64>,
 }
 
@@ -36,7 +36,7 @@ pub enum WorkerMessage {
     /// Hands over a console connection, optionally with its user and selected database.
     Console(Socket, ConnectionOrigin, Option<(Login, Database)>),
     /// Hands over requests from another node. If `login` is set, they are forwarded on behalf of a
-    /// client with that user. Otherwise they come from the node itself.
+    /// client that is logged in as that user. Otherwise they come from the node itself.
     PeerRequests {
         requests: PeerRequests,
         from: NodeId,
@@ -131,8 +131,8 @@ impl WorkerHandle {
     /// Signals that batches have completed, waking the worker if it is waiting for any.
     #[inline]
     pub fn notify_batches_completed(&self) {
-        // This pairs with the fence in `request_completion_wakeup`: either the worker sees the completed
-        // batches, or this thread sees that the worker is waiting.
+        // This pairs with the fence in `request_completion_wakeup`: either the worker sees the
+        // completed batches, or this thread sees that the worker is waiting.
         fence(Ordering::SeqCst);
         if self.wakes_on_completion.swap(false, Ordering::AcqRel) {
             self.wake();

@@ -69,12 +69,12 @@ impl HeldRegion {
     }
 }
 
-/// A message whose publication is deferred until the replies before it can be sent, so that
-/// subscribers can see the publisher's earlier writes.
+/// A message that is not published until the client's earlier replies can be sent. This ensures
+/// that subscribers can see the writes that the publisher made before it.
 #[derive(Debug)]
 struct PendingPublication {
-    /// The message is published once the output buffer's count of released reply groups reaches
-    /// this value.
+    /// The number of groups of held replies that the output buffer must have released in total
+    /// before this message is published.
     due: u64,
     /// Whether the message is part of a transaction that also writes, in which case it is dropped
     /// if that write fails.
@@ -145,12 +145,12 @@ impl OutputBuffer {
     }
 
     /// Appends `part` to the message being written, sharing it instead of copying if it is large.
-    /// `receivers` is the number of connections that receive it.
-    pub fn append_shared(&mut self, part: &Arc<[u8]>, receivers: usize) {
+    /// `receiver_count` is the number of connections that receive it.
+    pub fn append_shared(&mut self, part: &Arc<[u8]>, receiver_count: usize) {
         if part.len() < SHARING_THRESHOLD {
             self.bytes.extend_from_slice(part);
         } else {
-            self.shared.push(self.bytes.len(), part, receivers);
+            self.shared.push(self.bytes.len(), part, receiver_count);
         }
     }
 

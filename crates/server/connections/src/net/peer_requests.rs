@@ -51,12 +51,12 @@ impl PeerRequests {
         self.finish(false);
     }
 
-    /// Copies request bytes into `into` and returns their count, which is 0 once all have been
+    /// Copies request bytes into `buffer` and returns their count, which is 0 once all have been
     /// read.
-    pub(super) fn read(&mut self, into: &mut [u8]) -> usize {
+    pub(super) fn read(&mut self, buffer: &mut [u8]) -> usize {
         let rest = &self.requests[self.read..];
-        let count = rest.len().min(into.len());
-        into[..count].copy_from_slice(&rest[..count]);
+        let count = rest.len().min(buffer.len());
+        buffer[..count].copy_from_slice(&rest[..count]);
         self.read += count;
         count
     }
@@ -77,7 +77,8 @@ impl PeerRequests {
         self.answer.as_ref().is_some_and(oneshot::Sender::is_closed)
     }
 
-    /// Sends the replies back. Called after the last request was answered.
+    /// Sends the collected replies back to the requester. Call this once the last request has been
+    /// answered.
     pub(super) fn finish(&mut self, may_retry: bool) {
         if let Some(answer) = self.answer.take() {
             let bytes = std::mem::take(&mut self.replies);

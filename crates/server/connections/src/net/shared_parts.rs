@@ -20,7 +20,8 @@ struct Part {
     bytes: Arc<[u8]>,
     /// Number of bytes of this part that have been sent.
     sent: usize,
-    /// The share of this part's memory, in bytes, that is charged to this connection.
+    /// Number of bytes charged to this connection for the chunk, whose memory is divided among all
+    /// connections that receive it.
     memory: usize,
 }
 
@@ -33,16 +34,17 @@ pub(super) struct SharedOutputChunks {
 }
 
 impl SharedOutputChunks {
-    /// Appends a part to be sent at buffer offset `at`. Its memory is charged in equal shares to
-    /// `receivers` connections.
-    pub fn push(&mut self, at: usize, bytes: &Arc<[u8]>, receivers: usize) {
-        let memory = bytes.len() / receivers.max(1);
+    /// Queues a shared chunk, to be sent when the output buffer reaches `offset`. `receiver_count`
+    /// is the number of connections that share the chunk, each of which is charged an equal part of
+    /// its memory.
+    pub fn push(&mut self, offset: usize, bytes: &Arc<[u8]>, receiver_count: usize) {
+        let memory = bytes.len() / receiver_count.max(1);
         self.unsent += bytes.len();
         self.memory += memory;
-        self.parts.push_back(Part { at, bytes: Arc::clone(bytes), sent: 0, memory });
+        self.parts.push_back(Part { at: offset, bytes: Arc::clone(bytes), sent: 0, memory });
     }
 
-    /// Returns the output buffer offset of the first part.
+    /// Returns the offset in the output buffer at which the first shared chunk is to be sent.
     #[inline]
     pub fn first_offset(&self) -> Option<usize> {
         self.parts.front().map(|part| part.at)
@@ -65,19 +67,20 @@ impl SharedOutputChunks {
         }
     }
 
-    /// Drops the parts located after buffer offset `start`.
-    pub fn truncate(&mut self, start: usize) {
-        while let Some(part) = self.parts.back().filter(|part| part.at > start) {
+    /// Drops the parts located after `offset` in the output buffer.
+    pub fn truncate(&mut self, offset: usize) {
+        while let Some(part) = self.parts.back().filter(|part| part.at > offset) {
             self.unsent -= part.bytes.len() - part.sent;
             self.memory -= part.memory;
             self.parts.pop_back();
         }
     }
 
-    /// Remaps the offset of each part located after `behind`, using the function `new`.
-    pub fn remap_offsets(&mut self, behind: usize, new: impl Fn(usize) -> usize) {
-        for part in self.parts.iter_mut().filter(|part| part.at > behind) {
-            part.at = new(part.at);
+    /// Applies the function `remap` to the offset of each part whose offset is greater than
+    /// `after_offset`.
+    pub fn remap_offsets(&mut self, after_offset: usize, remap: impl Fn(usize) -> usize) {
+        for part in self.parts.iter_mut().filter(|part| part.at > after_offset) {
+            part.at = remap(part.at);
         }
     }
 

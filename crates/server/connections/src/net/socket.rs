@@ -157,8 +157,9 @@ impl Socket {
         }
     }
 
-    /// Returns the replies to the forwarding node, if any, after the last request has been
-    /// answered. `may_retry` indicates that the requests had no effect and are safe to retry.
+    /// If the requests were forwarded by another node, sends the replies back to that node. Called
+    /// after the last request has been answered. `may_retry` indicates that the requests had no
+    /// effect and are safe to retry.
     pub fn finish(&mut self, may_retry: bool) {
         if let Socket::PeerRequests(peer_requests) = self {
             peer_requests.finish(may_retry);

@@ -60,13 +60,13 @@ impl TlsSocket {
     /// Returns `WouldBlock` if no data is available, and `Interrupted` if more may be available but
     /// other connections should be served first. Returns `InvalidData` if the client does not speak
     /// TLS or lacks a valid certificate.
-    pub fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+    pub fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if let Some(failure) = self.failure.take() {
             return Err(failure);
         }
         let mut have = 0;
         for _ in 0..MAX_READS {
-            match self.session.reader().read(&mut into[have..]) {
+            match self.session.reader().read(&mut buffer[have..]) {
                 Ok(0) => return Ok(have),
                 Ok(bytes) => {
                     have += bytes;
@@ -103,7 +103,8 @@ impl TlsSocket {
     fn receive(&mut self) -> io::Result<()> {
         self.session.read_tls(&mut self.tcp)?;
         let processed = self.session.process_new_packets();
-        // Alerts and handshake messages are sent even after an error.
+        // Flush before checking for an error, because pending TLS alerts and handshake messages
+        // must be sent either way.
         let sent = self.flush_encrypted();
         processed.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
         sent.map(drop)

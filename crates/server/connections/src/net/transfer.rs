@@ -15,8 +15,8 @@ pub enum ChunkPollResult {
 }
 
 impl ChunkReceiver {
-    pub fn new(pieces: Receiver<Vec<u8>>) -> ChunkReceiver {
-        ChunkReceiver(pieces)
+    pub fn new(receiver: Receiver<Vec<u8>>) -> ChunkReceiver {
+        ChunkReceiver(receiver)
     }
 
     pub fn next(&self) -> ChunkPollResult {

@@ -64,7 +64,8 @@ struct TunnelState {
     /// The connection that uses the tunnel, or `None` until a worker has adopted it.
     owner: Option<TunnelOwner>,
     received: VecDeque<u8>,
-    /// Number of bytes read locally for which no credit has been sent to the other end yet.
+    /// Number of bytes that this end has read but has not yet returned to the other end as flow
+    /// control credit.
     uncredited: usize,
     /// Number of bytes written for which the other end has not returned credit yet.
     in_flight: usize,
@@ -236,17 +237,17 @@ impl Tunnel {
         self.with(|tunnel| (tunnel.owner = Some(owner), None));
     }
 
-    /// Reads the available bytes into `into`. Returns 0 at end of stream.
+    /// Reads the available bytes into `buffer`. Returns 0 at end of stream.
     ///
     /// # Errors
     /// Returns `WouldBlock` if no bytes are available yet.
-    pub fn read(&self, into: &mut [u8]) -> io::Result<usize> {
+    pub fn read(&self, buffer: &mut [u8]) -> io::Result<usize> {
         self.with(|tunnel| {
             if tunnel.received.is_empty() && tunnel.other_end == OtherEnd::Open {
                 return (Err(io::ErrorKind::WouldBlock.into()), None);
             }
-            let count = tunnel.received.len().min(into.len());
-            let read = io::Read::read_exact(&mut tunnel.received, &mut into[..count]);
+            let count = tunnel.received.len().min(buffer.len());
+            let read = io::Read::read_exact(&mut tunnel.received, &mut buffer[..count]);
             tunnel.uncredited += count;
             if tunnel.received.is_empty() {
                 tunnel.received = VecDeque::new();

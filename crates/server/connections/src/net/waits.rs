@@ -17,8 +17,8 @@ const MAX_KEPT: usize = 128;
 /// A group of requests that were read together and whose replies are released together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestGroup {
-    /// The replies can be sent once the output buffer's count of released reply groups reaches this
-    /// value.
+    /// The number of reply groups that the output buffer must have released before this group's
+    /// replies can be sent.
     due: u64,
     /// The monotonic time at which the requests were read from the socket.
     pub read_at: Duration,
@@ -46,25 +46,34 @@ pub struct ReplyLatencyTracker {
 }
 
 impl ReplyLatencyTracker {
-    /// Adds a request whose reply can be sent once the output buffer has released `due` groups of
-    /// replies.
+    /// Adds a request whose reply can be sent once the output buffer has released
+    /// `required_reply_groups` groups of replies.
     #[inline]
-    pub fn add(&mut self, TimedRequest { kind, read_at }: TimedRequest, due: u64) {
+    pub fn add(
+        &mut self,
+        TimedRequest { kind, read_at }: TimedRequest,
+        required_reply_groups: u64,
+    ) {
         let (reads, writes) = match kind {
             TimedRequestKind::Read => (1, 0),
             TimedRequestKind::Write => (0, 1),
         };
         match self.requests.back_mut() {
-            Some(last) if last.due == due && last.read_at == read_at => {
+            Some(last) if last.due == required_reply_groups && last.read_at == read_at => {
                 last.reads += reads;
                 last.writes += writes;
             }
-            _ => self.requests.push_back(RequestGroup { due, read_at, reads, writes }),
+            _ => self.requests.push_back(RequestGroup {
+                due: required_reply_groups,
+                read_at,
+                reads,
+                writes,
+            }),
         }
     }
 
-    /// Saves a write's arguments for the slow log. Among writes that wait together, only the first
-    /// and those that were slow to execute are saved.
+    /// Saves a write's arguments for the slow log. If the replies of several writes are released
+    /// together, only the first of those writes and any that were slow to execute are saved.
     #[inline(always)]
     pub fn add_slowlog_candidate(
         &mut self,
@@ -80,19 +89,22 @@ impl ReplyLatencyTracker {
         }
     }
 
-    /// Removes and returns the oldest group of requests if its replies can be sent. `released` is
-    /// the number of reply groups that the output buffer has released.
+    /// Removes and returns the oldest group of requests if its replies can be sent.
+    /// `released_reply_groups` is the number of reply groups that the output buffer has released.
     #[inline]
-    pub fn pop_answered_requests(&mut self, released: u64) -> Option<RequestGroup> {
-        let is_due = self.requests.front()?.due <= released;
+    pub fn pop_answered_requests(&mut self, released_reply_groups: u64) -> Option<RequestGroup> {
+        let is_due = self.requests.front()?.due <= released_reply_groups;
         if is_due { self.requests.pop_front() } else { None }
     }
 
-    /// Removes and returns the oldest slow log candidate if its reply can be sent. `released` is
-    /// the number of reply groups that the output buffer has released.
+    /// Removes and returns the oldest slow log candidate if its reply can be sent.
+    /// `released_reply_groups` is the number of reply groups that the output buffer has released.
     #[inline]
-    pub fn next_slowlog_candidate(&mut self, released: u64) -> Option<SlowlogCandidate> {
-        let is_due = self.writes.front()?.due <= released;
+    pub fn next_slowlog_candidate(
+        &mut self,
+        released_reply_groups: u64,
+    ) -> Option<SlowlogCandidate> {
+        let is_due = self.writes.front()?.due <= released_reply_groups;
         if is_due { self.writes.pop_front() } else { None }
     }
 

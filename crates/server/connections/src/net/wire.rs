@@ -62,13 +62,13 @@ impl SimulatedSocket {
         self.0.state().client_left
     }
 
-    pub(super) fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+    pub(super) fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let mut state = self.0.state();
         if state.requests.is_empty() && !state.client_left {
             return Err(io::ErrorKind::WouldBlock.into());
         }
-        let count = state.requests.len().min(into.len());
-        into[..count].copy_from_slice(&state.requests[..count]);
+        let count = state.requests.len().min(buffer.len());
+        buffer[..count].copy_from_slice(&state.requests[..count]);
         state.requests.drain(..count);
         Ok(count)
     }

@@ -34,7 +34,8 @@ use super::expiry::{ExpirationKind, ExpirySchedule, has_expired_fields};
 const HORIZON: u64 = 600_000;
 /// A new scan starts when the table covers fewer than this many milliseconds into the future.
 const MIN_HORIZON: u64 = 60_000;
-/// Maximum number of keys in the table. Those that expire last are left to the next scan.
+/// Maximum number of keys whose expiration times are tracked. If there are more, those that expire
+/// last are left for the next scan to find.
 const MAX_KEYS: usize = 1 << 20;
 /// Number of keys examined in each step of a scan.
 const STEP: usize = 1 << 12;
@@ -57,8 +58,8 @@ struct Table {
     by_key: BTreeMap<KeyspaceNumber, HashMap<Arc<[u8]>, ExpirySchedule>>,
     /// The tracked keys, ordered by their next expiration time.
     by_time: BTreeSet<(UnixMillis, KeyspaceNumber, Arc<[u8]>)>,
-    /// The time up to which the table is complete. Keys that expire later are omitted, except for
-    /// hashes with expiring fields.
+    /// The table contains every key that expires up to this time. Keys that expire later are
+    /// omitted, except for hashes with expiring fields.
     known_until: UnixMillis,
     /// Whether a scan is needed to find the keys written before the table was last reset.
     needs_scan: bool,
@@ -117,17 +118,18 @@ impl ExpiryTracker {
         self.is_on.load(Ordering::Relaxed)
     }
 
-    /// Turns expiration tracking on or off. `fields` selects whether the fields of small hashes are
-    /// tracked as well.
-    pub fn set_enabled(&self, on: bool, fields: bool, now: UnixMillis) {
-        let has_other_fields = self.has_fields.swap(fields, Ordering::Relaxed) != fields;
-        if self.is_on.swap(on, Ordering::Relaxed) != on || has_other_fields {
+    /// Turns expiration tracking on or off. `track_hash_fields` selects whether the fields of small
+    /// hashes are tracked as well.
+    pub fn set_enabled(&self, enabled: bool, track_hash_fields: bool, now: UnixMillis) {
+        let has_other_fields =
+            self.has_fields.swap(track_hash_fields, Ordering::Relaxed) != track_hash_fields;
+        if self.is_on.swap(enabled, Ordering::Relaxed) != enabled || has_other_fields {
             self.restart(now);
         }
     }
 
-    /// Returns `now` as the time after which field expirations are tracked, or `None` if field
-    /// tracking is off.
+    /// Returns the time after which hash field expirations are tracked. This is `now` if field
+    /// tracking is enabled, and `None` otherwise.
     fn fields_after(&self, now: UnixMillis) -> Option<UnixMillis> {
         self.has_fields.load(Ordering::Relaxed).then_some(now)
     }
@@ -145,8 +147,9 @@ impl ExpiryTracker {
         };
     }
 
-    /// Updates the table from a committed batch. Returns the written keys whose previous expiration
-    /// time had passed without being reported.
+    /// Updates the table of expiration times from a committed batch. Returns the keys in the batch
+    /// that had already expired when they were written, but whose expiration had not been reported
+    /// yet.
     pub fn record_batch(&self, batch: &WriteBatch, now: UnixMillis) -> Vec<ExpiredKey> {
         let fields_after = self.fields_after(now);
         let mut table = self.table.lock();
@@ -170,12 +173,12 @@ impl ExpiryTracker {
         expired
     }
 
-    /// Takes up to `most` keys that have expired by `now`. A hash stays in the table if it has
+    /// Takes up to `max_keys` keys that have expired by `now`. A hash stays in the table if it has
     /// other fields that expire later.
-    pub fn take_expired(&self, now: UnixMillis, most: usize) -> Vec<ExpiredKey> {
+    pub fn take_expired(&self, now: UnixMillis, max_keys: usize) -> Vec<ExpiredKey> {
         let mut table = self.table.lock();
         let mut expired = Vec::new();
-        while expired.len() < most
+        while expired.len() < max_keys
             && table.by_time.first().is_some_and(|(deadline, ..)| *deadline <= now)
             && let Some((_, keyspace, key)) = table.by_time.pop_first()
         {
@@ -213,7 +216,8 @@ impl ExpiryTracker {
         self.table.lock().written = Some(HashSet::new());
     }
 
-    /// Adds the results of a scan step to the table, skipping keys that were written concurrently.
+    /// Adds the expiration times found by one step of the scan to the tracker's table, skipping
+    /// keys that were written during that step.
     fn end_step(&self, order: ExpiryScanPlan, found: Vec<(QualifiedKey, ExpirySchedule)>) {
         let mut table = self.table.lock();
         let written = table.written.take().unwrap_or_default();
@@ -245,8 +249,8 @@ impl ExpiryTracker {
             let mut position = may_find.then_some(ScanPosition::START);
             while let Some(at) = position.filter(|_| self.is_enabled()) {
                 self.begin_step();
-                // Use the current time for each step, because events for fields that expired
-                // earlier may already have been published.
+                // Read the clock again for each step, so that fields that have expired since the
+                // scan began are skipped. Their events may already have been published.
                 let fields_after = self.fields_after(store.now());
                 let (found, next) = find(keyspace, (at, order), fields_after, &is_covered, &late);
                 self.end_step(order, found);
@@ -276,7 +280,7 @@ fn find(
             found.push(((keyspace.number(), key.into()), expiry));
         }
     };
-    // A scan fails only when the store is closed.
+    // Errors from the scans below are ignored, because a scan fails only when the store is closed.
     if order.reads_hashes {
         let is_small_hash = |tag| tag == ValueType::Hash.tag();
         let next = keyspace.scan_expiring_or_tagged(at, STEP, is_small_hash, |entry| {

@@ -45,14 +45,15 @@ pub struct ExpirySchedule {
     next: UnixMillis,
     /// The expiration times after `next`, in descending order.
     later: Vec<UnixMillis>,
-    /// What expires at the final timestamp. All earlier timestamps are field expirations.
+    /// Whether the key itself or only some of its fields expire at the last time in the schedule.
+    /// At all earlier times, only fields expire.
     last: ExpirationKind,
 }
 
 impl ExpirySchedule {
     /// Returns the expiration schedule of a record, or `None` if nothing in it expires. If
-    /// `fields_after` is given, the schedule includes the fields of a small hash that expire after
-    /// that time.
+    /// `fields_after` is given and the record holds a small hash, the schedule also includes the
+    /// fields that expire after that time.
     pub fn for_record(
         tag: ValueTag,
         value: &[u8],
@@ -83,8 +84,8 @@ impl ExpirySchedule {
         self.next
     }
 
-    /// Returns whether the next timestamp is the record's own expiration time, which a scan of
-    /// record deadlines can find.
+    /// Returns whether the next deadline is the expiration time of the record itself. If so, a scan
+    /// of the records' deadlines can find it.
     pub fn is_record_deadline(&self) -> bool {
         self.later.is_empty() && self.last != ExpirationKind::Fields
     }

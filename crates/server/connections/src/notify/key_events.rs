@@ -24,10 +24,11 @@ use super::{HARMLESS_BACKLOG_BYTES, Notifier};
 use crate::clients::message::{BroadcastMessages, PushContent};
 use crate::clients::{Publication, PushDelivery, SubscriptionKind};
 
-/// Maximum number of event recipients that the publishing thread looks up itself. The workers look
-/// up the recipients of any further events.
+/// Maximum number of recipients that the publishing thread looks up for its events. Once this limit
+/// is reached, the remaining events are passed to the workers, which look up the recipients
+/// instead.
 const ADDRESSED_AT_ONCE: usize = 4096;
-/// Size in bytes of the chunks in which deferred events are sent to the workers and freed.
+/// Deferred events are sent to the workers, and later freed, in chunks of this many bytes.
 const DEFERRED_TOGETHER: usize = 256 << 10;
 
 /// A worker's progress in resolving the recipients of a list of messages.
@@ -82,7 +83,8 @@ pub(super) struct KeyEventBatch<'n> {
     publication: Publication,
     /// The total pattern-matching cost so far, in steps.
     steps: usize,
-    /// Whether resolving the recipients of further messages is left to the workers.
+    /// Whether further messages are deferred, meaning that the workers look up their recipients
+    /// later.
     is_deferring: bool,
     /// The channels and payloads of the deferred messages.
     deferred: OwnedRequest,

@@ -86,13 +86,14 @@ pub struct Notifier {
     backlog: AtomicUsize,
     /// The client memory account, to which the message backlog is charged.
     memory: Arc<ClientMemory>,
-    /// Held while deciding whether all writes must be observed and applying the result, so that a
-    /// stale decision cannot overwrite a newer one.
+    /// Held from the time the notifier decides whether it must observe all writes until it has
+    /// applied that decision. This prevents a stale decision from overwriting a newer one.
     switching: Mutex<()>,
     /// The shards that this node led at the last check, each with the term of that leadership.
     led: Mutex<Option<Vec<(ShardId, Term)>>>,
-    /// Keys that have expired, or have expired fields, and still need a `DEL` or `HDEL` sent to
-    /// replicas and the change stream. Collected only while one of those is enabled.
+    /// Keys for which a `DEL` or `HDEL` must still be sent to replicas and the change stream,
+    /// because the key or some of its fields have expired. They are collected only while
+    /// replication or the change stream is enabled.
     expired_keys: Mutex<Vec<QualifiedKey>>,
 }
 
@@ -152,11 +153,13 @@ impl Notifier {
     /// tracking, replication or the change stream need it. Call this whenever one of these features
     /// is enabled or disabled.
     pub fn refresh_write_observer(&self) {
-        // Without the lock, an outdated decision could be applied last.
+        // Serialize concurrent calls. Otherwise, a call that read older settings could overwrite
+        // the result of a newer call.
         let _switching = self.switching.lock();
         let events = self.events();
-        // An expiring hash field raises a `HASH` event, and the last field also raises a `GENERIC`
-        // one, so these event classes need expiration tracking too.
+        // Expiration times must also be tracked for the `HASH` and `GENERIC` event classes. A hash
+        // field raises a `HASH` event when it expires, and also a `GENERIC` event if it was the
+        // hash's last field.
         let classes = [KeyEvents::EXPIRED, KeyEvents::HASH, KeyEvents::GENERIC];
         let describes = self.observed.needs_replication_commands();
         let is_on = describes
@@ -255,11 +258,11 @@ impl Notifier {
         !self.expired_keys.lock().is_empty()
     }
 
-    /// Takes up to `most` keys that still need a `DEL` or `HDEL` sent to replicas and the change
-    /// stream because of an expiration.
-    pub(crate) fn take_expired_keys(&self, most: usize) -> Vec<QualifiedKey> {
+    /// Takes up to `max_keys` keys whose expiration has not been propagated yet. For each of them,
+    /// a `DEL` or `HDEL` must still be sent to replicas and the change stream.
+    pub(crate) fn take_expired_keys(&self, max_keys: usize) -> Vec<QualifiedKey> {
         let mut keys = self.expired_keys.lock();
-        match keys.len().checked_sub(most) {
+        match keys.len().checked_sub(max_keys) {
             Some(rest) => keys.split_off(rest),
             None => std::mem::take(&mut keys),
         }
@@ -271,10 +274,10 @@ impl Notifier {
         self.deadlines.begin_scan(self.store.now())
     }
 
-    /// Scans for keys that expire soon, considering only those accepted by `is_covered`.
-    pub fn scan_deadlines(&self, order: ExpiryScanPlan, is_covered: impl Fn(&[u8]) -> bool) {
+    /// Scans for keys that expire soon, considering only those accepted by `includes_key`.
+    pub fn scan_deadlines(&self, plan: ExpiryScanPlan, includes_key: impl Fn(&[u8]) -> bool) {
         let late = |keyspace, key: &[u8]| self.record_expired(keyspace, key);
-        self.deadlines.scan((&self.store, &self.databases), order, is_covered, late);
+        self.deadlines.scan((&self.store, &self.databases), plan, includes_key, late);
     }
 
     /// Records that a key or some of its fields have expired, if replicas or the change stream need
@@ -286,15 +289,15 @@ impl Notifier {
     }
 
     /// Invalidates all client-side caches if shard leadership has changed, because this node does
-    /// not know what another leader has written. `led` lists the shards that this node currently
-    /// leads.
-    pub fn invalidate_on_leader_change(&self, led: Vec<(ShardId, Term)>) {
+    /// not know what another leader has written. `leader_shards` lists the shards that this node
+    /// currently leads.
+    pub fn invalidate_on_leader_change(&self, leader_shards: Vec<(ShardId, Term)>) {
         let mut known = self.led.lock();
-        if known.as_ref().is_some_and(|known| *known != led) {
+        if known.as_ref().is_some_and(|known| *known != leader_shards) {
             self.deadlines.restart(self.store.now());
             self.send(self.tracking.invalidate_all());
         }
-        *known = Some(led);
+        *known = Some(leader_shards);
     }
 
     /// Adds the keyspace events for an expired key or its expired fields.

@@ -14,8 +14,8 @@ use crate::clients::message::PushContent;
 use crate::clients::{Client, ClientId, ConnectionOrigin, Publication, PushDelivery};
 use crate::stats::redacted_argument;
 
-/// Length in bytes at which a `MONITOR` line is truncated. Escaping can still expand each byte of
-/// the last argument to up to four.
+/// Length in bytes at which a `MONITOR` line is truncated. The line can still exceed this length,
+/// because escaping may turn each byte of the last argument into as many as four bytes.
 const MAX_LINE: usize = 1 << 20;
 
 /// Whether a command was issued directly by a client or by a script.

@@ -12,7 +12,8 @@ use std::sync::Arc;
 
 use aryavarth_types::glob::{self, LiteralPrefix};
 
-/// Maximum length of an indexed prefix in bytes, which bounds the number of lookups per channel.
+/// Maximum length in bytes of the literal prefix under which a pattern is indexed. This bounds the
+/// number of lookups needed to find the patterns that may match a channel.
 const LONGEST: usize = 31;
 
 /// Pub/Sub patterns, indexed by their literal prefix.
@@ -44,8 +45,9 @@ impl PatternPrefixIndex {
         }
     }
 
-    /// Returns the patterns whose literal prefix matches `channel`, since no others can match it.
-    /// Pass a previously returned pattern as `after` to resume from that point.
+    /// Returns the patterns that could match `channel`, which are those whose literal prefix is a
+    /// prefix of `channel`. Pass a previously returned pattern as `after` to resume from that
+    /// point.
     pub(super) fn candidates<'p>(
         &'p self,
         channel: &'p [u8],

@@ -158,8 +158,9 @@ impl SubscriberRegistry {
         self.match_briefly(channel, &mut matching).is_none().then_some(matching)
     }
 
-    /// Continues a pattern search for about a millisecond, and then compares one more pattern,
-    /// however long that comparison takes. Returns `Break` when the search is complete.
+    /// Continues matching `channel` against the subscribed patterns for about a millisecond. It
+    /// then tries one more pattern, however long that takes. Returns `Break` once all patterns have
+    /// been tried.
     pub fn continue_matching(
         &self,
         channel: &[u8],
@@ -176,8 +177,8 @@ impl SubscriberRegistry {
         ControlFlow::Continue(())
     }
 
-    /// Compares patterns with `channel` for at most a millisecond. Returns the first pattern that
-    /// did not fit in that budget, if any.
+    /// Matches patterns against `channel` for at most a millisecond. If time runs out, returns the
+    /// first pattern that has not been checked.
     fn match_briefly(&self, channel: &[u8], matching: &mut PatternSearch) -> Option<Arc<Pattern>> {
         let PatternSearch { matched, last, steps } = matching;
         let most = *steps + STEPS_PER_MILLISECOND;
@@ -232,7 +233,7 @@ impl SubscriberRegistry {
     }
 }
 
-/// A message whose recipients are being added to a publication.
+/// A published message, together with the state needed to add its recipients to a `Publication`.
 struct Addressed<'m> {
     audience: SubscriberFilter,
     channel: &'m [u8],

@@ -37,8 +37,9 @@ const MAX_KEYS: usize = 4096;
 const MEMORY_OF_KEY: usize = 256;
 /// Slack, in bytes, allowed for keys that are retained or copied unnecessarily.
 const SPARE: usize = 1 << 20;
-/// Maximum number of times that the keys of a write batch are copied into invalidation messages for
-/// different prefixes. Beyond this limit, clients are told to invalidate their whole cache instead.
+/// Limits how many times the keys of a write batch are copied when invalidation messages are built
+/// for several prefixes. If more copies would be needed, clients are told to invalidate their whole
+/// cache instead.
 const MAX_COPIES: usize = 4;
 
 /// A range of prefixes.
@@ -126,14 +127,14 @@ impl KeyTracking {
     }
 
     /// Enables tracking for a client, or changes where its invalidations are sent.
-    pub(super) fn start(&self, client: &Arc<Client>, target: Option<Arc<Client>>) {
-        let redirection = target.as_ref().map_or(0, |target| target.id.0 as i64);
+    pub(super) fn start(&self, client: &Arc<Client>, redirect_target: Option<Arc<Client>>) {
+        let redirection = redirect_target.as_ref().map_or(0, |target| target.id.0 as i64);
         client.redirection.store(redirection, Ordering::Relaxed);
         client.has_broken_redirection.store(false, Ordering::Relaxed);
         let mut table = self.table.lock();
         let prefixes = table.trackers.remove(&client.id).map(|tracker| tracker.prefixes);
         let prefixes = prefixes.unwrap_or_default();
-        let tracker = Tracker { client: Arc::clone(client), target, prefixes };
+        let tracker = Tracker { client: Arc::clone(client), target: redirect_target, prefixes };
         table.trackers.insert(client.id, tracker);
         self.clients.store(table.trackers.len(), Ordering::Relaxed);
     }
@@ -229,14 +230,14 @@ impl KeyTracking {
         }
     }
 
-    /// Builds the invalidations for a committed write to `keys`. `notes` identifies the writes made
-    /// by `NOLOOP` clients, which are not notified of their own changes.
-    pub fn invalidate(&self, mut keys: Vec<&[u8]>, notes: &[BatchAnnotation]) -> Publication {
+    /// Builds the invalidations for a committed write to `keys`. `annotations` identifies the
+    /// writes made by `NOLOOP` clients, which are not notified of their own changes.
+    pub fn invalidate(&self, mut keys: Vec<&[u8]>, annotations: &[BatchAnnotation]) -> Publication {
         let mut publication = Publication::default();
         if self.is_flushing.load(Ordering::Relaxed) {
             return publication;
         }
-        let writes = Writes::count(&keys, notes);
+        let writes = Writes::count(&keys, annotations);
         let mut table = self.table.lock();
         for key in &keys {
             let Some((name, mut own)) = table.forget(key) else { continue };
@@ -256,8 +257,8 @@ impl KeyTracking {
         }
         keys.sort_unstable();
         keys.dedup();
-        // Extend the map incrementally, because `collect` would first buffer one entry per key and
-        // prefix.
+        // Extend the map incrementally, because `collect` would first buffer one entry for every
+        // matching (key, prefix) pair.
         let mut notified = BTreeMap::new();
         keys.iter().for_each(|key| notified.extend(table.prefixes_of(key)));
         let mut encoder = Encoder { room: MAX_COPIES * (encoded_length(&keys) + SPARE) };
@@ -309,9 +310,9 @@ impl KeyTracking {
     }
 }
 
-/// The number of writes to each key in a batch, in total and per `NOLOOP` client. Invalidation
-/// holds the write queue's lock and must be fast, so the counts are computed once, in a single
-/// pass.
+/// The number of times that a batch writes each key, both in total and by each `NOLOOP` client. The
+/// counts are computed once, in a single pass, because invalidation runs under the write queue's
+/// lock and must be fast.
 struct Writes<'k> {
     by_key: HashMap<&'k [u8], usize>,
     /// Number of writes to each key by each `NOLOOP` client.
@@ -344,7 +345,7 @@ impl<'k> Writes<'k> {
     }
 }
 
-/// Encodes the invalidations of one batch.
+/// Encodes the client-side cache invalidation messages for one batch of writes.
 struct Encoder {
     /// The remaining budget for encoded invalidations, in bytes.
     room: usize,
@@ -368,8 +369,8 @@ fn encoded_length(keys: &[&[u8]]) -> usize {
 }
 
 impl TrackingTable {
-    /// Returns whether the table holds more than `most` keys, or exceeds the memory budget for that
-    /// many.
+    /// Returns whether the table holds more than `most` keys, or uses more memory than is budgeted
+    /// for `most` keys.
     fn exceeds(&self, most: usize) -> bool {
         self.keys.len() > most || self.memory > most.saturating_mul(MEMORY_OF_KEY)
     }
@@ -549,7 +550,7 @@ mod tests {
     }
 
     /// Invalidation runs while the write queue is locked, so it must be fast. Comparing every key
-    /// with every note would make this test take minutes.
+    /// with every batch annotation would make this test take minutes.
     #[test]
     fn many_writes_of_one_client_are_reported_quickly() {
         let tracking = KeyTracking::default();

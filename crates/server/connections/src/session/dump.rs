@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 
 use super::Session;
 
-/// A shared slot for a session's dump, which is `None` before the dump starts and after it
-/// finishes.
+/// A shared handle to the shard dump that a session is running. It holds `None` before the dump
+/// starts and after it finishes.
 pub type SharedDump = Arc<Mutex<Option<ShardDump>>>;
 
 /// A dump of one or more shards in progress. Dropping it stops the dump and resumes any writes that
@@ -25,7 +25,7 @@ pub struct ShardDump {
 
 pub enum ShardDumpPart {
     Commands(Vec<(Database, Vec<u8>)>),
-    /// The end of a shard.
+    /// Marks the end of one shard's dump.
     End {
         keys: u64,
     },

@@ -82,12 +82,12 @@ impl SessionHandover {
         })
     }
 
-    /// Authenticates a handed-over client on the leader. Returns `None` if the client should start
-    /// with the same login as a new connection.
+    /// Authenticates a client whose session has been handed over to the leader. Returns `None` if
+    /// the client should start with the same login as a new connection.
     ///
     /// # Errors
-    /// Fails if the client has no valid login and the leader requires none, because treating it as
-    /// a new connection would then escalate its privileges.
+    /// Fails if the client has no valid login and the leader does not require authentication. In
+    /// that case, treating the client as a new connection would escalate its privileges.
     pub fn log_in(&self, acl: &AclStore) -> Result<Option<Login>, &'static str> {
         let login = self
             .login

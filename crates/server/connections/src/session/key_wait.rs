@@ -52,8 +52,8 @@ impl BlockedSessionState {
     /// session belongs to another worker.
     pub fn to_temporary_session(&self) -> Session {
         let mut session = Session::new(Arc::clone(&self.client), self.login.clone());
-        // Mark the request as coming from a forwarding node, because such requests always get their
-        // complete reply at once.
+        // Pretend that the request was forwarded by another node, because the reply to a forwarded
+        // request is always produced in one piece.
         session.sender = RequestOrigin::ForwardingNode;
         (session.protocol, session.database) = (self.protocol, self.database);
         session.receiver = self.tracking.map(PushState::with_tracking_only);

@@ -7,8 +7,8 @@ use super::Session;
 use crate::net::ChunkPollResult;
 use crate::net::tunnel::Tunnel;
 
-/// How a client is bound to a term of this node's leadership, which determines whether it is
-/// disconnected on failover.
+/// Whether a client's connection depends on this node remaining the leader in a particular term.
+/// This determines whether the client is disconnected on failover.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum LeaderBinding {
     #[default]
@@ -38,17 +38,19 @@ impl Session {
         matches!(self.tie, LeaderBinding::Served(_))
     }
 
-    /// Binds the session to `term` after a command that requires this node to be the leader.
+    /// Binds the session to the Raft term `term`. Called after the session has run a command that
+    /// requires this node to be the leader.
     #[inline]
     pub fn bind_to_leader_term(&mut self, term: Term) {
         self.tie = LeaderBinding::Served(term);
     }
 
-    /// Records a command that any node can answer, binding a new session to the current term if
-    /// this node is the leader. `led_term` returns `None` on a follower.
-    pub fn record_local_command(&mut self, led_term: impl FnOnce() -> Option<Term>) {
+    /// Records that the session has run a command that any node can answer. If this node is the
+    /// leader and the session is not yet bound to a term, binds it to the current one.
+    /// `term_if_leader` returns that term, or `None` on a follower.
+    pub fn record_local_command(&mut self, term_if_leader: impl FnOnce() -> Option<Term>) {
         if self.tie == LeaderBinding::None {
-            self.tie = led_term().map_or(LeaderBinding::None, LeaderBinding::Greeted);
+            self.tie = term_if_leader().map_or(LeaderBinding::None, LeaderBinding::Greeted);
         }
     }
 

@@ -48,14 +48,15 @@ impl Session {
         self.loan.is_some()
     }
 
-    /// Takes back the state that was lent to a transaction, and returns whether there was any to
-    /// take back.
+    /// Takes back the session state that was lent to a transaction. Returns `false` if none was
+    /// lent.
     pub fn reclaim_shared_state(&mut self) -> bool {
         let Some(mut lent) = self.loan.take().and_then(SharedSessionHandle::release) else {
             return false;
         };
         self.take_state(&mut lent);
-        // `CLIENT CACHING` applies to a single transaction only.
+        // Reset `CLIENT CACHING`, because it only applied to the transaction that has just
+        // finished.
         self.end_caching_override();
         true
     }

@@ -37,7 +37,8 @@ impl Session {
         self.push_state()?.tracking
     }
 
-    /// `CLIENT CACHING`: inverts whether the reads of the next command or transaction are tracked.
+    /// Handles `CLIENT CACHING`, which reverses the client's default for the next command or
+    /// transaction. Its reads are tracked if they normally would not be, and vice versa.
     pub fn begin_caching_override(&mut self) {
         if let Some(mode) = self.receiver.as_mut().and_then(|it| it.tracking.as_mut()) {
             mode.is_exception = true;

@@ -13,11 +13,11 @@ pub struct ReplconfOptions {
     pub only_functions: bool,
     /// Whether the replica can detect the end of a snapshot whose length is not known in advance.
     pub finds_end: bool,
-    /// Whether the replica is an Aryavarth server, which preserves module-type values or stops if
-    /// it meets an unknown type.
+    /// Whether the replica is an Aryavarth server. Such a replica preserves values of module types,
+    /// and stops if it encounters a type that it does not know.
     pub has_module_types: bool,
-    /// The RDB format in which the replica reads hash field expiration times, if it is known to
-    /// support them.
+    /// The RDB format in which to send hash field expiration times to the replica, or `None` if the
+    /// replica is not known to support them.
     pub format: Option<aryavarth_types::rdb::Format>,
     /// The port on which the replica listens.
     pub port: u16,

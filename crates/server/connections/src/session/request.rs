@@ -48,11 +48,11 @@ impl Session {
         SavedReplyMode(before)
     }
 
-    /// Prepares to retry a request, restoring the reply mode and read time so that it only counts
-    /// once.
+    /// Prepares to retry a request. Restores the reply mode and the time at which the request was
+    /// read, so that the retry does not count as a new request.
     #[inline]
-    pub fn prepare_retry(&mut self, request: SavedReplyMode, read_at: Duration) {
-        self.replies = request.0;
+    pub fn prepare_retry(&mut self, reply_mode: SavedReplyMode, read_at: Duration) {
+        self.replies = reply_mode.0;
         self.read_at = Some(read_at);
     }
 
@@ -72,8 +72,9 @@ impl Session {
         &mut self.waiting
     }
 
-    /// Prepares the session for a command called from a script. The sender is treated as a
-    /// forwarding node because the script needs the complete reply.
+    /// Prepares the session for a command called from a script. The command is treated as if
+    /// another node had forwarded it, because the script needs the complete reply, and forwarded
+    /// requests always get their reply in one piece.
     #[inline]
     pub fn begin_script_call(&mut self) -> SavedRequestOrigin {
         let sender = self.sender;
@@ -88,10 +89,10 @@ impl Session {
         self.sender = call.0;
     }
 
-    /// Records that the request is being forwarded to another node. `awaited` is `None` if its
+    /// Records that the request is being forwarded to another node. `timing` is `None` if its
     /// latency is not measured.
-    pub fn begin_forwarding(&mut self, awaited: Option<TimedRequest>) {
-        self.forwarded = awaited;
+    pub fn begin_forwarding(&mut self, timing: Option<TimedRequest>) {
+        self.forwarded = timing;
     }
 
     /// Finishes a forwarded request, and returns its timing information if its latency is being

@@ -19,7 +19,7 @@ use super::Session;
 /// staged data.
 #[derive(Debug)]
 pub struct StagedDataset {
-    /// A random ID that identifies this replacement in its stored marker.
+    /// A random ID for this dataset replacement. It is also stored in the replacement marker.
     id: u64,
     /// The entries of the new catalog.
     catalog: Mutex<Vec<CatalogEntry>>,
@@ -133,8 +133,8 @@ impl StagedDataset {
 }
 
 impl Session {
-    /// Attaches a replacement to the session, which holds it until it is taken or the session is
-    /// reset or dropped.
+    /// Attaches a replacement dataset to the session. The session keeps it until
+    /// `take_staged_dataset` is called, or until the session is reset or dropped.
     pub fn begin_staging(&mut self, staging: Arc<StagedDataset>) {
         self.staging = Some(staging);
     }

@@ -1,5 +1,5 @@
-//! State that persists while a command waits and is retried, and the shard leadership on which the
-//! command relies.
+//! The state that a command keeps across waits and retries. This module also describes the shard
+//! leadership that a command relies on.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,8 +27,8 @@ pub enum RequiredLeadership {
 pub struct ShardLeadershipTerm {
     pub shard: ShardId,
     pub term: Term,
-    /// Number of shard splits when the leadership was checked, which serves as the slot map's
-    /// version.
+    /// The number of shard splits that had occurred when leadership was checked. It serves as the
+    /// version of the slot map.
     pub splits: u32,
 }
 
@@ -53,14 +53,15 @@ pub struct CommandWaitState {
     repairs: u8,
     /// The statistics already recorded by earlier attempts of the command.
     tally: RequestEventDeduplicator,
-    /// Set if the simulation delayed the command after admitting it.
+    /// Set if the simulation delayed the command after admitting it. The value is the leadership
+    /// that the command requires.
     #[cfg(feature = "simulated-cluster")]
     delayed: Option<RequiredLeadership>,
 }
 
 impl CommandWaitState {
-    /// Resets the state after each command. This discards even an unused leadership confirmation,
-    /// because it is only valid for the command that requested it.
+    /// Resets the state after each command. A leadership confirmation is discarded even if it was
+    /// not used, because it is valid only for the command that requested it.
     #[inline]
     pub(super) fn reset(&mut self) {
         self.confirmation = None;
@@ -71,7 +72,8 @@ impl CommandWaitState {
         self.tally = RequestEventDeduplicator::default();
     }
 
-    /// Records a wait for a corrupt record's repair, and returns the number of earlier such waits.
+    /// Records that the command is waiting for a corrupt record to be repaired, and returns how
+    /// many times it has done so before.
     pub fn record_repair_wait(&mut self) -> u8 {
         let earlier = self.repairs;
         self.repairs = earlier.saturating_add(1);
@@ -98,7 +100,7 @@ impl CommandWaitState {
         self.since = None;
     }
 
-    /// Makes later attempts of the command lock the follower's records.
+    /// Requires retries of this command to hold the records lock when they read on a follower.
     #[inline]
     pub fn require_replica_lock(&mut self) {
         self.reads_elements = true;
@@ -109,10 +111,10 @@ impl CommandWaitState {
         self.reads_elements
     }
 
-    /// Records that `WATCH` was interrupted after `passed` keys, so that its next attempt resumes
-    /// from there.
-    pub fn save_watch_progress(&mut self, passed: usize) {
-        self.watched = passed;
+    /// Records that `WATCH` was interrupted after `keys_processed` keys, so that its next attempt
+    /// resumes from there.
+    pub fn save_watch_progress(&mut self, keys_processed: usize) {
+        self.watched = keys_processed;
     }
 
     pub fn watch_progress(&self) -> usize {
@@ -122,8 +124,8 @@ impl CommandWaitState {
     /// Saves the statistics recorded by a rolled-back attempt, so that the retry does not count
     /// them twice.
     #[inline]
-    pub fn save_stats_for_retry(&mut self, tally: RequestEventDeduplicator) {
-        self.tally = tally.for_retry();
+    pub fn save_stats_for_retry(&mut self, stats: RequestEventDeduplicator) {
+        self.tally = stats.for_retry();
     }
 
     #[inline]
@@ -147,8 +149,8 @@ impl CommandWaitState {
         self.fetches = MAX_FETCHES;
     }
 
-    /// Returns whether the fetch attempts are exhausted, so that the command must run where it can
-    /// block on the disk.
+    /// Returns whether the command has used up its background disk fetches. It must then run on a
+    /// thread that may block on disk reads.
     #[inline]
     pub fn has_reached_fetch_limit(&self) -> bool {
         self.fetches >= MAX_FETCHES
@@ -162,7 +164,8 @@ impl CommandWaitState {
         confirmation
     }
 
-    /// Consumes the requested confirmation, and returns whether it was granted for `shard`.
+    /// Takes the result of the leadership check that was requested earlier, and returns whether it
+    /// confirmed that this node may serve `shard`.
     pub fn take_leader_confirmation(&mut self, shard: ShardId) -> bool {
         self.confirmation.take().is_some_and(|confirmation| {
             confirmation.shard == shard && confirmation.is_given.load(Ordering::Acquire)
@@ -170,7 +173,7 @@ impl CommandWaitState {
     }
 }
 
-/// A shared flag that is set once this node is confirmed as allowed to serve a shard.
+/// A shared flag that is set once it has been confirmed that this node may serve a shard.
 #[derive(Debug)]
 pub struct LeadershipConfirmation {
     shard: ShardId,
@@ -185,9 +188,10 @@ impl LeadershipConfirmation {
 
 #[cfg(feature = "simulated-cluster")]
 impl CommandWaitState {
-    /// Marks an admitted command as delayed, saving the leadership under which it was admitted.
-    pub fn mark_delayed(&mut self, needed: RequiredLeadership) {
-        self.delayed = Some(needed);
+    /// Marks a command as delayed after it has been admitted, and saves the leadership requirement
+    /// that applied at admission.
+    pub fn mark_delayed(&mut self, leadership: RequiredLeadership) {
+        self.delayed = Some(leadership);
     }
 
     pub fn clear_delayed(&mut self) -> Option<RequiredLeadership> {

@@ -38,8 +38,8 @@ pub struct RemoteWatchId {
 pub struct RemoteWatch(Arc<Mutex<Option<RemoteWatchId>>>);
 
 impl RemoteWatch {
-    pub fn set(&self, ticket: RemoteWatchId) {
-        *self.0.lock() = Some(ticket);
+    pub fn set(&self, watch_id: RemoteWatchId) {
+        *self.0.lock() = Some(watch_id);
     }
 }
 
@@ -51,8 +51,8 @@ pub struct WatchedKeys {
     first_end: Option<UnixMillis>,
     /// Set if another node watches keys for this client.
     remote: Option<RemoteWatch>,
-    /// The ID under which the `WATCH` state is saved when the session closes, so that a later
-    /// session can resume it. Only set for sessions that serve requests from another node.
+    /// When the session closes, its `WATCH` state is saved under this ID, so that a later session
+    /// can restore it. Only sessions that serve requests from another node have such an ID.
     parking: Option<u64>,
 }
 
@@ -148,10 +148,10 @@ impl Session {
         self.client.watched.store(self.watched.len(), Ordering::Relaxed);
     }
 
-    /// Arranges for the `WATCH` state to be saved under the ID `number` when this session closes,
+    /// Arranges for the `WATCH` state to be saved under the ID `watch_id` when this session closes,
     /// so that a later session can resume it.
-    pub fn save_watch_on_close(&mut self, number: u64) {
-        self.watched.parking = Some(number);
+    pub fn save_watch_on_close(&mut self, watch_id: u64) {
+        self.watched.parking = Some(watch_id);
     }
 
     /// Takes the watched keys and their modification flag. The caller must unregister them from the

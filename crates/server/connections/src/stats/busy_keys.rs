@@ -17,8 +17,8 @@ const MAX_NAME: usize = 256;
 /// Returns whether the command with this sequence number is sampled. Golden-ratio hashing spreads
 /// the samples evenly even if the workload is periodic.
 #[inline]
-pub fn is_sampled(number: u64) -> bool {
-    number.wrapping_mul(0x9e37_79b9_7f4a_7c15) < u64::MAX / SAMPLE_INTERVAL
+pub fn is_sampled(sequence_number: u64) -> bool {
+    sequence_number.wrapping_mul(0x9e37_79b9_7f4a_7c15) < u64::MAX / SAMPLE_INTERVAL
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

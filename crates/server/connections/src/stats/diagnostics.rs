@@ -41,31 +41,40 @@ impl Diagnostics {
     /// Records the duration of a command if it exceeds a threshold. `command` returns the entry for
     /// `SLOWLOG`, if any.
     #[inline(always)]
-    pub fn record_duration(&self, took: Duration, command: impl FnOnce() -> Option<SlowCommand>) {
+    pub fn record_duration(
+        &self,
+        duration: Duration,
+        command: impl FnOnce() -> Option<SlowCommand>,
+    ) {
         let hot = self.config.hot_settings();
-        if hot.slowlog_threshold().is_some_and(|from| took >= from)
+        if hot.slowlog_threshold().is_some_and(|from| duration >= from)
             && let Some(command) = command()
         {
-            self.record_slow_command(took, command);
+            self.record_slow_command(duration, command);
         }
-        if hot.latency_monitor_threshold().is_some_and(|from| took >= from) {
-            self.record_spike("command", took);
+        if hot.latency_monitor_threshold().is_some_and(|from| duration >= from) {
+            self.record_spike("command", duration);
         }
     }
 
     /// Records how long clients waited for replies to writes, if that exceeds the threshold.
     #[inline]
-    pub fn record_write_latency(&self, wait: Duration) {
-        if self.config.hot_settings().latency_monitor_threshold().is_some_and(|from| wait >= from) {
-            self.record_spike("write-wait", wait);
+    pub fn record_write_latency(&self, latency: Duration) {
+        if self
+            .config
+            .hot_settings()
+            .latency_monitor_threshold()
+            .is_some_and(|from| latency >= from)
+        {
+            self.record_spike("write-wait", latency);
         }
     }
 
-    /// Adds a write to the slow log if its reply latency exceeds the threshold. `words` holds the
-    /// arguments as `SLOWLOG` shows them.
-    pub fn record_slow_write(&self, wait: Duration, client: &Client, words: OwnedRequest) {
-        if self.config.hot_settings().slowlog_threshold().is_some_and(|from| wait >= from) {
-            self.record_slow_command(wait, new_slowlog_entry(client, words));
+    /// Adds a write to the slow log if its reply latency exceeds the threshold. `arguments` holds
+    /// the arguments as `SLOWLOG` shows them.
+    pub fn record_slow_write(&self, latency: Duration, client: &Client, arguments: OwnedRequest) {
+        if self.config.hot_settings().slowlog_threshold().is_some_and(|from| latency >= from) {
+            self.record_slow_command(latency, new_slowlog_entry(client, arguments));
         }
     }
 

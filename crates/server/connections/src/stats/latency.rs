@@ -39,9 +39,9 @@ pub struct LatencyMonitor {
 
 impl LatencyMonitor {
     /// Records a slow event. Only the longest delay of each second is kept.
-    pub fn record(&self, event: &'static str, took: Duration) {
+    pub fn record(&self, event: &'static str, elapsed: Duration) {
         let sample =
-            Sample { at: clock::wall_clock_now().as_secs(), millis: took.as_millis() as u64 };
+            Sample { at: clock::wall_clock_now().as_secs(), millis: elapsed.as_millis() as u64 };
         let mut events = self.events.lock();
         let series = events.entry(event).or_default();
         series.longest = series.longest.max(sample.millis);
@@ -138,11 +138,11 @@ impl SlowLog {
         self.next.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Adds a command to the slow log, keeping only the newest `most` entries.
-    pub fn record(&self, command: SlowCommand, most: usize) {
+    /// Adds a command to the slow log, keeping only the newest `max_entries` entries.
+    pub fn record(&self, command: SlowCommand, max_entries: usize) {
         let mut commands = self.commands.lock();
         commands.push_front(command);
-        commands.truncate(most);
+        commands.truncate(max_entries);
     }
 
     /// Returns up to `count` of the most recent entries, newest first.

@@ -51,13 +51,13 @@ pub(super) fn start() -> io::Result<()> {
     Ok(())
 }
 
-/// Queues `write`, which outputs a log line of length `bytes`. The line is dropped if the queue is
-/// full.
-pub(super) fn push(bytes: usize, write: impl FnOnce() -> io::Result<()> + Send + 'static) {
+/// Queues `write`, which outputs a log line of length `line_length`. The line is dropped if the
+/// queue is full.
+pub(super) fn push(line_length: usize, write: impl FnOnce() -> io::Result<()> + Send + 'static) {
     if QUEUED_BYTES.load(Ordering::Relaxed) >= CAPACITY {
         DROPPED.fetch_add(1, Ordering::Relaxed);
     } else {
-        send(Entry { bytes: bytes + ENTRY_OVERHEAD, write: Box::new(write) });
+        send(Entry { bytes: line_length + ENTRY_OVERHEAD, write: Box::new(write) });
     }
 }
 
@@ -110,10 +110,11 @@ pub fn dropped_lines() -> u64 {
     DROPPED.load(Ordering::Relaxed)
 }
 
-/// Waits until the lines that are queued now are written. Call this before the process exits.
+/// Waits until all currently queued lines have been written. Call this before the process exits.
 ///
-/// It gives up after about a second if the log is blocked, and after about five if it is slow. It
-/// neither locks nor allocates, so a signal handler may call it.
+/// This function gives up after about one second if the log is blocked, and after about five
+/// seconds if the log is merely slow. It neither locks nor allocates, so a signal handler may call
+/// it.
 pub fn flush() {
     let accepted = ACCEPTED.load(Ordering::SeqCst);
     let mut finished = FINISHED.load(Ordering::SeqCst);

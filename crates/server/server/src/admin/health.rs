@@ -75,8 +75,8 @@ impl Health {
         })
     }
 
-    /// Returns only the current write problem, if any. This is cheaper than [`Health::check`],
-    /// which visits every replica several times.
+    /// Returns the issue that currently affects writes, if any, without running the other health
+    /// checks. This is cheaper than [`Health::check`], which visits every replica several times.
     pub fn current_issue(slot: &ServerSlot) -> Option<HealthIssue> {
         Health::with(slot, |_| None).trouble
     }

@@ -106,8 +106,8 @@ impl AdminEndpoint {
         AdminEndpoint::answer(listen(address).map_err(refused(address))?)
     }
 
-    /// Starts the endpoint like [`start`](AdminEndpoint::start), but tries the following ports if the given
-    /// one is in use. This is meant for the default address.
+    /// Starts the endpoint like [`start`](AdminEndpoint::start), but tries the following ports if
+    /// the given one is in use. This is meant for the default address.
     pub fn start_on_free_port(address: SocketAddr) -> Result<AdminEndpoint> {
         let next = |above| Some(SocketAddr::new(address.ip(), address.port().checked_add(above)?));
         let is_taken = |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse;
@@ -169,7 +169,7 @@ impl Drop for AdminEndpoint {
     fn drop(&mut self) {
         drop(self.stop.take());
         if let Some(thread) = self.thread.take() {
-            // The thread has no result, so only wait for it to exit.
+            // The thread returns no result, so just wait for it to exit.
             let _ = thread.join();
         }
     }

@@ -69,14 +69,14 @@ fn answer(verdict: ProbeResult) -> Response {
     }
 }
 
-/// Serializes the rendering of metrics, so that a client that disconnects while waiting leaves no
-/// queued work behind.
+/// Ensures that only one request renders the metrics at a time. The others wait for this lock, so a
+/// client that disconnects while waiting leaves no queued work behind.
 static RENDERING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
 async fn metrics(State(slot): State<ServerSlot>, headers: HeaderMap) -> Response {
     let accepted = headers.get(ACCEPT).and_then(|accept| accept.to_str().ok());
-    // Render on a blocking thread, because this thread must keep answering health probes while the
-    // metrics wait for the disk.
+    // Collecting the metrics may block on the disk. Render them on a blocking thread, so that this
+    // thread can keep answering health probes.
     let turn = RENDERING.lock().await;
     let render = move || {
         let _turn = turn;

@@ -1,9 +1,9 @@
 //! Completes the backup of a single server at shutdown.
 //!
 //! An operator may discard the volume after a clean shutdown, so success must mean that every
-//! acknowledged write can be restored. That requires a full backup, followed by a log without a gap
-//! that ends after the last reply to a client. [`GRACE`](super::GRACE) limits each request, but
-//! not the total time, so a backup that makes progress is never cut off.
+//! acknowledged write can be restored. That requires a full backup, followed by a contiguous log
+//! that extends past the last reply sent to a client. [`GRACE`](super::GRACE) limits each request,
+//! but not the total time, so a backup that makes progress is never cut off.
 
 use std::time::Duration;
 
@@ -23,7 +23,8 @@ const FOREVER: Duration = Duration::from_secs(u32::MAX as u64);
 /// periodic backups and cleanup until the next startup.
 const ONLY_IF_MISSING: BackupSchedule = BackupSchedule { every: FOREVER, keep: FOREVER };
 
-/// Uploads the remaining changes, and a full backup if they could not be restored without one.
+/// Uploads the remaining changes. Also takes a full backup if one is needed to make those changes
+/// restorable.
 pub(super) fn finish_backup(
     destination: &BackupDestination,
     server: &Server,
@@ -45,7 +46,8 @@ pub(super) fn finish_backup(
     let shard = ShardBackupSource::for_leader_shards(server).pop().ok_or_else(not_started)?;
     let shard = ShardBackupSource { at_shutdown: ShutdownBehavior::Continue, ..shard };
     maintain_backups(&archive, &archive.load_catalog()?, &shard, ONLY_IF_MISSING, now())?;
-    // A full backup can be restored only once the log has reached its timestamp.
+    // Upload the change log again, because a full backup can be restored only once the uploaded log
+    // extends to the backup's timestamp.
     ship(destination, server, &mut logs).map(drop)
 }
 

@@ -46,7 +46,7 @@ pub(super) fn start_new_history(server: &Server, old: Option<&str>) -> Result<()
     topology_settings::compare_and_swap(cluster, SETTING, setting, Some(new_id()?)).map_err(failed)
 }
 
-/// Returns the writer generation for a standalone server's next log upload.
+/// Returns the generation number under which a standalone server will next upload its backup log.
 pub(super) fn next_generation(data: &Data) -> Result<u64> {
     Ok(stored(data)?.map_or(0, |(_, generation)| generation) + 1)
 }

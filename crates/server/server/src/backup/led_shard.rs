@@ -70,8 +70,8 @@ impl<'s> ShardBackupSource<'s> {
             .collect()
     }
 
-    /// Fails if the backup history has changed or this node has lost its leadership, since a
-    /// follower may be missing changes.
+    /// Fails if a new backup history has begun or this node is no longer the shard's leader. A
+    /// follower cannot continue the backup, because it may be missing changes.
     pub fn check_still_leader(&self) -> Result<()> {
         if history::current_history_id(self.server)? != self.history {
             return Err(self.failed("a new history has begun"));

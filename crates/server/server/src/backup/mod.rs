@@ -1,8 +1,9 @@
 //! Continuous backups to object storage.
 //!
-//! A backup consists of periodic full snapshots plus a log of the changes in between. To restore a
-//! point in time, the log is replayed on top of an earlier full backup. The leader of each shard
-//! writes both, using the object layout defined by the backup crate.
+//! A backup consists of periodic full snapshots plus a log of the changes in between. To restore
+//! the data to a point in time, the log is replayed on top of an earlier full backup. The leader of
+//! each shard writes both the full backups and the log, using the object layout defined by the
+//! backup crate.
 //!
 //! ```text
 //!  aryavarth-backup   change stream ─▶ parts of the log      three times in each `backup-lag`
@@ -34,8 +35,8 @@ use self::led_shard::ShardBackupSource;
 use self::shipping::{LogUploadScheduler, run_upload_loop};
 use crate::server::Server;
 
-/// The settings stored with a backup, because a restore needs the same values in order to accept
-/// all its keys.
+/// The settings that are stored with a backup. A restore must use the same values, or it might
+/// reject some of the backup's keys.
 pub(crate) const RESTORE_SETTINGS: [&str; 3] =
     ["databases", "max-key-length", "script-memory-limit"];
 /// Interval at which the backup threads poll for new work.
@@ -184,8 +185,8 @@ fn write_fulls(destination: &BackupDestination, server: &Server) {
             Err(error) => {
                 tracing::warn!(%error, "full backup failed");
                 server.backups.failures.fetch_add(1, Ordering::Relaxed);
-                // Back off for at least as long as the attempt took, so that a backup that keeps
-                // failing late cannot saturate the disk.
+                // Back off for at least as long as the attempt took, so that a backup that
+                // repeatedly fails near its end cannot saturate the disk.
                 destination.interval.max(clock::monotonic_now().saturating_sub(began))
             }
         };

@@ -34,7 +34,8 @@ const PART: usize = 1 << 20;
 /// Interval at which the client receives an empty part as a heartbeat while the dump skips the keys
 /// of other shards.
 pub(crate) const HEARTBEAT: Duration = Duration::from_millis(500);
-/// Maximum time that writes stay paused while the client waits for the other nodes.
+/// Maximum time that writes stay paused while the client that requested the dump waits for the
+/// other nodes.
 const LONGEST_HOLD: Duration = Duration::from_secs(2);
 
 #[derive(Debug, thiserror::Error)]
@@ -87,8 +88,8 @@ pub(crate) fn pause_writes_and_dump(
     Ok((dump, time.recv().map_err(io::Error::other)??))
 }
 
-/// Pauses writes, signals `held`, and takes a snapshot once `released` is signaled. The shards do
-/// not change in between.
+/// Pauses writes, signals `held`, and takes a snapshot once `released` is signaled. The shards'
+/// contents do not change between the two signals.
 fn take(
     server: &Server,
     shards: &[ShardBackup],
@@ -104,8 +105,8 @@ fn take(
     if !is_released {
         return Err(io::Error::other("the writes have continued before DUMPDATA RELEASE"));
     }
-    // Verify the leadership, because only a leader is guaranteed not to apply entries while its
-    // queue is locked.
+    // Check that this node still leads the shards. Locking a write queue only stops entries from
+    // being applied on the leader, not on a follower.
     server.check_backups_still_valid(shards).map_err(io::Error::other)?;
     // Sync first, so that the backup never contains changes that a power failure could remove from
     // the store.

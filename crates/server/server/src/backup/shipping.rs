@@ -71,8 +71,8 @@ pub(super) fn run_upload_loop(
     let mut known_catalog = None;
     while !server.data.shutdown_signal().wait_timeout(TICK) {
         forget_lost_shards(&server.backups, server.cluster.as_deref());
-        // Upload immediately when the catalog changes, because the backup dates a change to the
-        // function libraries by the upload that contains it.
+        // Upload immediately when the catalog changes. In the backup, a change to the function
+        // libraries gets the timestamp of the upload that contains it.
         let catalog = server.catalog.current_catalog(&server.data).ok();
         if catalog.as_ref().map(Arc::as_ptr) != known_catalog.as_ref().map(Arc::as_ptr) {
             logs.schedule_upload_now(ShardId(1));
@@ -86,8 +86,8 @@ pub(super) fn run_upload_loop(
     logs
 }
 
-/// Drops the backup progress of shards that other nodes now lead. Leaderless shards are kept, so
-/// that they still count toward the backup's age.
+/// Drops the backup progress of shards that other nodes now lead. The progress of a shard without a
+/// leader is kept, so that the reported backup age still reflects that shard.
 fn forget_lost_shards(backups: &BackupProgress, cluster: Option<&ClusterHandle>) {
     let Some(cluster) = cluster else { return };
     let is_kept = |id| {
@@ -128,8 +128,8 @@ impl Shipping {
             {
                 progress.safe_until = if progress.has_full { until } else { progress.safe_until };
             }
-            // Recheck the full backups even after a failure, because the check may remove old
-            // objects that are filling the bucket.
+            // Schedule another check of the full backups even if the upload failed. The bucket may
+            // be full, and that check can free space by removing old objects.
             _ => (progress.has_full, progress.round) = (false, round),
         }
         if progress.round == round && (shipped.is_some() || progress.check_at.is_some()) {
@@ -144,13 +144,14 @@ impl Shipping {
         root: &Archive,
         shard: &ShardBackupSource<'_>,
     ) -> Result<Option<LogShippingOutcome>> {
-        // Reread the history ID, so that a failed read is not mistaken for a missing ID.
+        // This check reads the backup history ID again and reports any error, so that an earlier
+        // failed read is not mistaken for a missing ID.
         shard.check_still_leader()?;
         if let Some(id) = &shard.history {
             match self.ship(&root.scoped_to_history(id), shard, id) {
                 Err(error @ Error::Diverged(_)) => {
-                    // A deposed leader would see its successor's uploads as divergence, so confirm
-                    // the leadership first.
+                    // Confirm that this node is still the leader before starting a new history. To
+                    // a deposed leader, the uploads of its successor look like a diverged backup.
                     shard.check_still_leader()?;
                     tracing::warn!(old = id, %error, "backups continue in a new history");
                 }

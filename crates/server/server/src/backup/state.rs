@@ -29,15 +29,16 @@ pub(crate) struct ShardProgress {
     pub history: Option<String>,
     /// The error from the last log upload, if it failed.
     pub error: Option<String>,
-    /// The latest restorable point in time or, until there is one, the time at which this node
-    /// became leader.
+    /// The latest point in time to which the shard can be restored. If there is no such point yet,
+    /// this is the time at which this node became leader.
     pub safe_until: u64,
-    /// Whether a full backup is known to be followed by a log without a gap.
+    /// Whether the shard is known to have a full backup from which the uploaded log continues
+    /// without a gap.
     pub has_full: bool,
     /// When the full backups should next be checked, or `None` while the log is not being shipped.
     pub check_at: Option<u64>,
-    /// A counter that changes whenever a gap may have appeared in the uploaded log. A full backup
-    /// check that started under an older value is invalid.
+    /// A counter that changes whenever a gap may have appeared in the uploaded log. If it changes
+    /// while the full backups are being checked, the result of that check is invalid.
     pub round: u64,
 }
 

@@ -160,7 +160,7 @@ impl Catalog {
     }
 }
 
-/// Parses an index entry from the arguments of `FT._RESTORE` that follow the policy.
+/// Parses an index entry from the arguments that follow `APPEND` or `REPLACE` in `FT._RESTORE`.
 pub(crate) fn parse_index_entry(args: Args<'_>) -> Result<CatalogEntry, CommandError> {
     // Check the size limits before copying the arguments.
     if args.len() > MAX_INDEXES + 2 {

@@ -33,8 +33,8 @@ use crate::topology_settings;
 
 pub(crate) use self::transaction::CatalogLock;
 
-/// Maximum size of a cluster's catalog, in bytes. A restore must fit it into one topology setting,
-/// Base64-encoded after a header of less than 64 bytes.
+/// Maximum size of a cluster's catalog, in bytes. During a restore, the Base64-encoded catalog must
+/// fit into a single topology setting, together with a header of less than 64 bytes.
 const MAX_CLUSTERED: usize = (MAX_SETTING_VALUE - 64) / 4 * 3;
 const TOO_LARGE_FOR_CLUSTER: CommandError = CommandError::text(
     "ERR the functions and indexes are too long for a cluster: together they have less than 384 KiB",
@@ -63,14 +63,15 @@ enum Load {
     #[default]
     Idle,
     Started,
-    /// The load failed. The next request receives this error, and the following one retries the
-    /// load.
+    /// The load failed. The next request receives this error, and the request after that retries
+    /// the load.
     Failed(CommandError),
 }
 
 enum CacheLookup {
     Known(Arc<Catalog>),
-    /// The stored catalog has changed and must be loaded from this epoch and payload.
+    /// The stored catalog has changed and must be reloaded. Holds the topology epoch and the
+    /// serialized catalog.
     Changed(u64, Option<Vec<u8>>),
 }
 
@@ -326,8 +327,8 @@ fn decoded(stored: Option<&[u8]>) -> Result<Vec<CatalogEntry>, CommandError> {
 
 fn entries_of(stored: Option<Vec<u8>>) -> Result<Vec<CatalogEntry>, CommandError> {
     let mut entries = decoded(stored.as_deref())?;
-    // Drop invalid index definitions, which an offline import does not check for and which would
-    // make every restore fail.
+    // Drop invalid index definitions, because they would make every restore fail. They can exist
+    // because an offline import does not validate definitions.
     entries.retain(
         |entry| !matches!(entry, CatalogEntry::Index(it) if IndexDefinition::from_entry(it).is_err()),
     );
@@ -345,10 +346,10 @@ fn setting_of(stored: &[u8]) -> Result<Option<String>, CommandError> {
     Ok((stored != encode(&[])).then(|| BASE64.encode(stored)))
 }
 
-/// Checks that a catalog is small enough for a cluster. Changes and restores share this limit, so
-/// that a cluster can always restore its own backups.
-pub(crate) fn check_size_for_cluster(stored: &[u8]) -> CommandResult {
-    if stored.len() > MAX_CLUSTERED { Err(TOO_LARGE_FOR_CLUSTER) } else { Ok(()) }
+/// Checks that a catalog is small enough for a cluster. The same limit applies when the catalog is
+/// modified and when it is restored, so that a cluster can always restore its own backups.
+pub(crate) fn check_size_for_cluster(encoded_catalog: &[u8]) -> CommandResult {
+    if encoded_catalog.len() > MAX_CLUSTERED { Err(TOO_LARGE_FOR_CLUSTER) } else { Ok(()) }
 }
 
 fn invalid(error: CommandError) -> CommandError {

@@ -35,8 +35,8 @@ const WINDOW: usize = 2;
 /// Maximum number of results that the completion task dequeues at a time.
 const TAKEN_AT_ONCE: usize = 1024;
 
-/// Maximum number of effects that are completed inline. Larger completions run as blocking work, so
-/// that the thread's other tasks can continue.
+/// Maximum number of write operations whose completion is processed inline. If there are more, they
+/// are processed as blocking work, so that the thread's other tasks can continue.
 const COMPLETED_INLINE: usize = 4096;
 /// Interval at which a batch that waits for disk space is proposed again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
@@ -190,8 +190,8 @@ struct PendingResults {
 }
 
 impl PendingResults {
-    /// Consumes the results that are next in order, recording any failures, and returns the last
-    /// batch number consumed.
+    /// Processes the batch results in order, until it reaches one that has not arrived yet. Records
+    /// any failures, and returns the number of the last batch processed.
     fn advance(&mut self, write_queues: &WriteQueues) -> Option<BatchNumber> {
         let mut last = None;
         while let Some(outcome) = self.early.remove(&self.next) {

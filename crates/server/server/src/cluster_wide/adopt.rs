@@ -76,8 +76,8 @@ fn adopt_settings(server: &Server, adopted: &mut AppliedClusterConfig, new: &Sha
     let pairs: Vec<_> = values.iter().map(|it| (it.0.as_bytes(), it.1.as_bytes())).collect();
     let set =
         |pairs: &[_]| server.config.apply_cluster_settings(pairs, |it| server.reconfigure(it));
-    // Apply all settings atomically if possible, so that a new `maxmemory` does not evict under the
-    // old policy.
+    // Apply all settings atomically if possible. Otherwise a new `maxmemory` limit could cause keys
+    // to be evicted under the old eviction policy.
     let are_set = pairs.is_empty() || set(&pairs).is_ok();
     for ((setting, value), pair) in values.iter().zip(&pairs) {
         let value = redacted(setting, value);

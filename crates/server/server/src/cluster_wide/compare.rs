@@ -47,8 +47,8 @@ pub(crate) fn config_digest(shared: &ClusterWideState, acl: &AclStore, live: &Li
     cached.get_or_insert_with(compute).digest
 }
 
-/// Returns the cluster-wide entries known to this node, and the differences between the node
-/// profiles in `groups`.
+/// Returns the cluster-wide settings and users that this node knows about, along with the settings
+/// and users that differ between the nodes in `groups`.
 pub(crate) fn cluster_config_status(
     cluster: Option<&ClusterHandle>,
     groups: &[ConfigProfileGroup],

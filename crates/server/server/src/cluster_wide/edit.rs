@@ -21,8 +21,8 @@ use crate::topology_settings;
 /// Maximum size of all entries as JSON, in bytes. They are sent to every node with each topology
 /// change.
 const MAX_BYTES: usize = 128 << 10;
-/// Extra bytes allowed for changes that add no user, so that access can still be revoked at the
-/// size limit.
+/// A change that adds no user may exceed `MAX_BYTES` by this many bytes, so that access can still
+/// be revoked after the limit has been reached.
 const RESERVE: usize = 16 << 10;
 /// Maximum number of attempts for a change that conflicts with concurrent changes.
 const ATTEMPTS: usize = 8;
@@ -67,8 +67,8 @@ impl ChangeAuthor {
             .map_err(|_| REVOKED)
     }
 
-    /// Runs `store`, ensuring that the author stays connected to receive the reply even if the
-    /// change affects its own user.
+    /// Calls `store` to save the change. The client that made the change stays connected to receive
+    /// the reply, even if the change affects that client's own user.
     fn store_keeping_connection(
         &self,
         new: &SharedConfig,
@@ -86,9 +86,9 @@ impl ChangeAuthor {
     }
 }
 
-/// Applies `edit` to the cluster-wide entries and commits the result, retrying if a concurrent
-/// change wins. `edit` also receives the epoch with which to stamp new entries. Returns once all
-/// reachable nodes have applied the result.
+/// Applies `edit` to the cluster-wide configuration and commits the result, retrying if another
+/// change commits first. `edit` also receives the epoch to record in any entries that it adds.
+/// Returns once all reachable nodes have applied the result.
 pub(super) fn update_cluster_config<T>(
     server: &Server,
     author: &ChangeAuthor,
@@ -99,8 +99,8 @@ pub(super) fn update_cluster_config<T>(
     let editing = server.shared.editing.lock();
     let mut attempt = 1;
     let outcome = loop {
-        // Fetch the latest topology, because an edit that is a no-op against a stale one would be
-        // silently lost.
+        // Fetch the latest topology first. Against a stale topology, the edit might appear to
+        // change nothing, and would then be silently lost.
         let topology = node.fetch_latest_topology().map_err(command_error)?;
         author.check(&server.acl, server.replicated.as_ref())?;
         let old = topology.settings().get(SHARED_SETTING);
@@ -135,8 +135,8 @@ pub(super) fn update_cluster_config<T>(
     Ok(outcome)
 }
 
-/// Serializes the entries as JSON and enforces the size limit. `users` is the number of user
-/// entries before the change.
+/// Serializes the cluster-wide settings and users as JSON and enforces the size limit. `users` is
+/// the number of user entries before the change.
 fn encode(
     acl: &AclStore,
     replicated: Option<&ReplicatedServerState>,

@@ -40,7 +40,8 @@ use parking_lot::Mutex;
 pub(crate) struct ClusterWideState {
     adopted: Mutex<adopt::AppliedClusterConfig>,
     digest: Mutex<Option<compare::CachedDigest>>,
-    /// Serializes the edits of this node, so that they do not force each other to retry.
+    /// Ensures that this node makes only one change to the cluster-wide configuration at a time.
+    /// Concurrent changes would conflict and have to be retried.
     editing: Mutex<()>,
     holds_clients: AtomicBool,
     /// Whether the node accepts peers without a secret or a certificate.

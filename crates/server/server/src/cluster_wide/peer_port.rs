@@ -1,5 +1,6 @@
-//! Prevents client restrictions from being enabled at runtime in a cluster that has no secret. Any
-//! process could bypass them by impersonating a node on the peer port.
+//! Prevents restrictions on client access from being enabled at runtime if the cluster has no
+//! secret. Without a secret, any process could bypass the restrictions by impersonating a node on
+//! the peer port.
 
 use aryavarth_acl::User;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
@@ -17,14 +18,16 @@ impl ClusterWideState {
         let is_peer_port_open = config.cluster == Switch::Yes
             && config.cluster_secret_file.is_none()
             && config.peer_tls_cert_file.is_none()
-            // If clients are restricted at startup, either `masterauth` serves as the cluster
-            // secret or the node refuses to start.
+            // If client access control is enabled at startup, the peer port cannot be
+            // unauthenticated. Either `masterauth` serves as the cluster secret, or the node
+            // refuses to start.
             && config.active_access_control_setting().is_none();
         ClusterWideState { is_peer_port_open, ..ClusterWideState::default() }
     }
 }
 
-/// Rejects a new setting value that would restrict clients while the peer port is unauthenticated.
+/// Rejects a setting that restricts client access, such as `requirepass`, if the peer port still
+/// accepts unauthenticated connections.
 pub(crate) fn check_setting(
     config: &LiveConfig,
     shared: &ClusterWideState,
@@ -43,7 +46,7 @@ pub(crate) fn check_setting(
 }
 
 /// Rejects restrictions on the `default` user while the peer port is unauthenticated. Other users
-/// do not matter, because any client can act as an unrestricted `default`.
+/// need no check: as long as `default` is unrestricted, every client has full access anyway.
 pub(crate) fn check_user(shared: &ClusterWideState, user: &User) -> CommandResult {
     let is_open = user.is_enabled() && user.is_passwordless() && user.is_unrestricted();
     match shared.is_peer_port_open && user.name() == b"default" && !is_open {
@@ -52,8 +55,8 @@ pub(crate) fn check_user(shared: &ClusterWideState, user: &User) -> CommandResul
     }
 }
 
-/// Fails if this node was restarted without the cluster secret although the cluster-wide `default`
-/// user is restricted.
+/// Fails if the cluster-wide `default` user is restricted but this node was restarted without the
+/// cluster secret.
 pub(super) fn check_cluster_wide_user(
     shared: &ClusterWideState,
     default: &User,

@@ -34,8 +34,8 @@ pub(crate) fn is_login_revoked(
 ) -> bool {
     let Some(user) = login.user(acl).cloned() else { return true };
     let Some(replicated) = replicated else { return false };
-    // Like Redis, the leader keeps connections whose password was removed, so that applications can
-    // switch to a new password one at a time.
+    // Like Redis, the leader keeps a connection open even if the password that it logged in with
+    // has been removed. This lets applications switch to a new password one after another.
     let is_accepted = login.has_valid_password() || replicated.leadership.term().is_some();
     let is_author = || client.has_authored_acl_rules(hash_acl_line(Some(&user.to_acl_line())));
     !(user.is_enabled() && is_accepted || is_author())

@@ -56,8 +56,8 @@ pub(crate) fn apply_config_set(
         return Err(error);
     }
     if let Some(password) = &values.password {
-        // The new password is already in effect. This copy only serves `CONFIG GET` and
-        // `CONFIG REWRITE`.
+        // The new password is already in effect. It is stored in the configuration only so that
+        // `CONFIG GET` and `CONFIG REWRITE` see it.
         server.config.set(&[(b"requirepass", password.as_bytes())], |_| Ok(()))?;
     }
     Ok(())
@@ -100,7 +100,8 @@ fn check_protections(
     checked.map_err(|it| SetError::Failed { name: it.setting.to_owned(), why: it.why })
 }
 
-/// Refuses a `maxclients` that this node cannot apply.
+/// Rejects a new `maxclients` value if this node cannot raise its open file limit far enough to
+/// support it.
 fn check_max_clients(config: &LiveConfig, values: &[(&str, String)]) -> Result<(), SetError> {
     let wanted = values.iter().find(|(name, _)| *name == "maxclients");
     let Some(wanted) = wanted.and_then(|(_, value)| value.parse().ok()) else { return Ok(()) };

@@ -14,11 +14,12 @@ use aryavarth_topology::reserved::SHARED_SETTING;
 use super::ClusterWideState;
 use crate::topology_settings;
 
-/// How long to wait for the meta group's leader if the node knows of cluster-wide entries. The wait
-/// is bounded because operators must be able to connect when there is no quorum.
+/// How long a starting node waits for the meta group's leader, if the node knows that cluster-wide
+/// settings or users exist. The wait is bounded because operators must be able to connect when
+/// there is no quorum.
 const TIMEOUT: Timeout = Timeout::from_secs(5);
-/// How long to wait for a current topology if the node knows of no cluster-wide entries. Any
-/// reachable voter of the meta group can supply its topology.
+/// How long to wait for a current topology if the node does not know of any cluster-wide settings
+/// or users. Any reachable voter of the meta group can supply its topology.
 const TIMEOUT_WITHOUT_ENTRIES: Timeout = Timeout::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 

@@ -52,8 +52,8 @@ fn unknown_subcommand(spec: &RegisteredCommand, name: &[u8]) -> CommandError {
     })
 }
 
-/// Builds the error for an unknown command. It matches Redis's message unless the command belongs
-/// to a known unsupported feature, which is then named.
+/// Builds the error for an unknown command. If the command belongs to a feature that is known to be
+/// unsupported, the message names that feature. Otherwise it is the same as in Redis.
 #[cold]
 fn unknown(name: &[u8], args: Args<'_>) -> CommandError {
     if let Some(kind) = absent::missing_feature_for_command(name) {

@@ -358,9 +358,9 @@ fn build_message(
     message
 }
 
-/// Moves a running script or transaction to another thread, ahead of pattern matching that would
-/// stall the worker. Returns a callback that checks, between patterns, whether matching should
-/// continue.
+/// Prepares for pattern matching that would stall the worker. If a script or transaction is
+/// running, it is moved to another thread. Returns a callback that the caller should invoke between
+/// patterns to check whether it may continue.
 fn expect_comparisons(
     cx: &mut ServerContext<'_, '_>,
 ) -> Result<impl Fn() -> CommandResult + use<>, CommandError> {

@@ -37,8 +37,8 @@ use super::{cluster, pubsub, renamed, search, transactions};
 use crate::command::wait;
 use crate::run::{Handler, ResolvedCommand, Resolver, ServerHandler};
 
-/// The command families that need access to the session or the server. They are listed after the
-/// data type commands.
+/// The groups of commands that need access to the session or the server. In the registry, they
+/// follow the commands for the data types.
 const FAMILIES: &[CommandFamily<ServerHandler>] = &[
     family("generic", "connection", wait::COMMANDS),
     family("transactions", "transaction", transactions::COMMANDS),
@@ -114,7 +114,8 @@ fn without_subcommand(cx: &mut Context<'_, '_>, _: Args<'_>, _: &mut Reply<'_>) 
     Err(CommandError::WrongArguments(cx.spec.full_name))
 }
 
-/// Returns the number of commands in `families`, first including and then excluding subcommands.
+/// Counts the commands in `families`. Returns two totals: the first includes subcommands, and the
+/// second does not.
 const fn count<H>(mut families: &[CommandFamily<H>]) -> (usize, usize) {
     let mut all = 0;
     let mut commands = 0;
@@ -156,8 +157,8 @@ const fn register_families<H: Copy>(
     functions
 }
 
-/// Completes a command's specification with its ID and the properties implied by its family and
-/// flags.
+/// Builds a command's full specification by adding its ID and the properties that follow from its
+/// flags and from the `CommandFamily` it belongs to.
 const fn complete<H: Copy>(
     command: &Definition<H>,
     family: &CommandFamily<H>,

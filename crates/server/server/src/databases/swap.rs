@@ -2,8 +2,8 @@
 //!
 //! A standalone server simply exchanges the names of two keyspaces. The nodes of a replicated
 //! server cannot do that, because log entries refer to keyspaces by number, so the keys of both
-//! databases are moved in a single batch instead. For a large collection, only its root and owner
-//! records are rewritten.
+//! databases are moved in a single batch instead. For a large collection, only its two metadata
+//! records (root and owner) are rewritten.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,7 +33,7 @@ const TOO_LARGE: CommandError = CommandError::text(
 /// Exchanges the keys of two databases. This blocks, so it must not be called on a worker thread.
 pub(crate) fn swap_databases(server: &Arc<Server>, databases: [Database; 2]) -> CommandResult {
     let command = cmd("SWAPDB").number_arg(databases[0].0.into()).number_arg(databases[1].0.into());
-    // Run the swap as a flush, so that client-side caches are invalidated.
+    // Treat the swap like a database flush, so that client-side caches are invalidated.
     server.data.with_all_keys_locked(|| {
         server.replica.ledger.prepare_unlogged_change(&server.data)?;
         server.checkpoints.record_unlogged_change();
@@ -44,8 +44,8 @@ pub(crate) fn swap_databases(server: &Arc<Server>, databases: [Database; 2]) -> 
     })
 }
 
-/// Exchanges the keys of two databases in one batch, and sends replicas `description` instead of
-/// the individual writes. The caller must have locked all keys.
+/// Exchanges the keys of two databases in one batch. Replicas receive the command `description`
+/// instead of the individual writes. The caller must have locked all keys.
 ///
 /// # Errors
 /// Fails without writing anything if the databases are too large, a record is corrupt, or this node
@@ -120,8 +120,7 @@ fn swap_keyspaces(
     })
 }
 
-/// Builds the batch annotations that let the single command `description` represent all writes in
-/// `batch`.
+/// Builds annotations that describe all the writes in `batch` as one command, `description`.
 fn notes(description: &Command, batch: &WriteBatch) -> Vec<BatchAnnotation> {
     let keyspace = KeyspaceNumber::DEFAULT;
     let commands = EncodedCommands::from_command(description);

@@ -64,8 +64,8 @@ impl RequestExecutor<'_> {
         {
             return Err(LOADING.into());
         }
-        // This must precede the write check, which would otherwise keep rejecting writes until this
-        // node learns that a restore has finished.
+        // Select the key view before calling `check_writable`. Otherwise, that check would keep
+        // rejecting writes until this node learns that a restore has finished.
         self.select_key_view(session, spec)?;
         if spec.flags.contains(Flags::WRITE) {
             server.check_writable(session.request_origin())?;
@@ -98,8 +98,8 @@ impl RequestExecutor<'_> {
         if data.should_throttle_writes() {
             self.wait_for_compaction(session, spec)?;
         }
-        // A replication stream has no memory limit, and its primary would disconnect a replica that
-        // lags.
+        // Writes from a replication stream do not wait for memory. They are exempt from the memory
+        // limit, and the primary would disconnect this replica if it fell behind.
         if spec.may_write()
             && args.total_bytes() > LARGE_WRITE_BYTES
             && !session.request_origin().is_trusted()
@@ -127,9 +127,9 @@ impl RequestExecutor<'_> {
         }
     }
 
-    /// Returns whether Redis would reject this command above `maxmemory`, even when queuing it.
-    /// That applies to `denyoom` commands, and to scripts and functions whose flags allow writes
-    /// but lack `allow-oom`.
+    /// Returns whether Redis would reject this command while memory usage exceeds `maxmemory`, even
+    /// if the command is only being queued in a transaction. That applies to `denyoom` commands,
+    /// and to scripts and functions whose flags allow writes but lack `allow-oom`.
     #[cold]
     fn is_refusable(&self, (spec, args): (&CommandSpec, Args<'_>)) -> bool {
         let flags = match spec.special {
@@ -174,8 +174,8 @@ impl RequestExecutor<'_> {
         Ok(())
     }
 
-    /// Delays a large write until memory-backed files have shrunk enough to make room for its
-    /// copies.
+    /// Delays a large write until the memory-backed files have shrunk enough to leave room for the
+    /// in-memory copies that the write needs.
     #[cold]
     fn wait_for_room(&self, bytes: usize) -> Result<(), HaltReason> {
         let data = &self.server.data;
@@ -228,7 +228,8 @@ fn runs_while_loading(spec: &RegisteredCommand) -> bool {
 }
 
 /// Returns whether `is_wanted` holds for the request or, for `EXEC`, for any queued command. Always
-/// returns `false` for files and replication sources, which are never limited.
+/// returns `false` for requests that come from a file being loaded or from a replication source,
+/// because admission limits do not apply to those.
 #[cold]
 fn any_command(
     session: &Session,

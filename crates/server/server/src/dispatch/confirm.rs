@@ -26,8 +26,8 @@ pub(crate) enum LeadershipCheck {
 }
 
 impl RoutedRequest<'_, '_> {
-    /// Decides whether the reply to an executed command may be sent once the batch `depends` has
-    /// committed.
+    /// Checks this node's leadership after a command has run, to decide whether its reply may be
+    /// sent. `depends` is the batch, if any, that must commit before the reply is sent.
     #[inline]
     pub(super) fn check_leadership_after_run(
         &mut self,
@@ -36,8 +36,8 @@ impl RoutedRequest<'_, '_> {
         after: Option<&DeferredWork<Job>>,
     ) -> LeadershipCheck {
         match depends {
-            // A subscription cannot be rolled back here. It is cancelled later if another node has
-            // become the leader.
+            // Skip the leadership check for a subscription, which could not be rolled back at this
+            // point. If another node has become the leader, the subscription is cancelled later.
             None if self.spec.subscribes => LeadershipCheck::Yes,
             // The transaction has moved to a background job, which checks the leadership itself.
             _ if self.spec.special == SpecialCommand::Exec
@@ -60,7 +60,8 @@ impl RoutedRequest<'_, '_> {
         if !leads(self.server.cluster.as_deref(), leading) {
             return if once { LeadershipCheck::No } else { again(self.server, self.session) };
         }
-        // A read-only command has already confirmed the leadership with a quorum before running.
+        // Read-only commands need no confirmation here, because a quorum confirmed this node's
+        // leadership before they ran.
         let asks = self.spec.needs_lock()
             && !self.spec.flags.contains(Flags::READONLY)
             && self.server.config.hot_settings().read_confirmation_mode() == Reads::ReadIndex;
@@ -117,8 +118,8 @@ fn leads(cluster: Option<&ClusterHandle>, leading: ShardLeadershipTerm) -> bool 
     })
 }
 
-/// Returns whether a blocked command can no longer wait on this node, because its shard has since
-/// had another leader or has been split.
+/// Returns whether a blocked command must stop waiting on this node. This is the case if its shard
+/// has changed leaders or has been split since the command blocked.
 pub(crate) fn has_lost_shard_leadership(
     cluster: Option<&ClusterHandle>,
     needed: RequiredLeadership,
@@ -130,7 +131,8 @@ pub(crate) fn has_lost_shard_leadership(
         || cluster.shards.slots().split_count() != leading.splits
 }
 
-/// Schedules a prompt retry, through `retry_after_delay`, of a command that ran without changing anything.
+/// Uses `retry_after_delay` to retry a command shortly. The command has already run, but it did not
+/// change anything.
 fn again(server: &Server, session: &mut Session) -> LeadershipCheck {
     match retry_after_delay(server, session) {
         Route::Later(wait) => LeadershipCheck::Later(wait),

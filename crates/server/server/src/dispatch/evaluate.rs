@@ -10,7 +10,7 @@
 //! 2. [**Route**](super::route) decides whether this node serves the request. If not, the client
 //!    receives `MOVED` or the request is forwarded. The serving node then completes admission by
 //!    enforcing `maxmemory`. Inside `MULTI`, it only queues the command.
-//! 3. [**Lock**](super::acquire_locks) makes the keys available. Keys that are not in memory are fetched by
+//! 3. [**Lock**](super::lock) makes the keys available. Keys that are not in memory are fetched by
 //!    another thread. A write locks its shard's queue, and waits if the queue is full or a job has
 //!    locked its keys. The queue stays locked for the following requests of the same turn.
 //! 4. [**Run**](super::execute) executes the command, transaction or script as one
@@ -25,9 +25,9 @@
 //!    of its round, and sends the reply and any published messages once the batch is durable. Jobs
 //!    also start in this stage, and then lock, run and commit on their own thread.
 //!
-//! Any of the first four stages can reject the request or make it [wait](WaitCondition), in both cases
-//! without side effects. After a wait, the request starts again from the first stage, so it never
-//! relies on a stale decision.
+//! Any of the first four stages can reject the request or make it [wait](WaitCondition), in both
+//! cases without side effects. After a wait, the request starts again from the first stage, so it
+//! never relies on a stale decision.
 //!
 //! A new feature should extend one of the stages rather than change this file.
 
@@ -63,8 +63,8 @@ impl RequestExecutor<'_> {
         };
         self.access.release_replica();
         match flow {
-            // The request will be retried, so restore the session's state to make it count only
-            // once.
+            // The request will be retried. Restore the session's state, so that the request is not
+            // counted twice.
             ConnectionAction::Retry(_) => session.prepare_retry(request, self.read_at),
             ConnectionAction::Next | ConnectionAction::Blocked(_) => session.end_request(),
         }
@@ -102,13 +102,13 @@ pub enum ConnectionAction {
     Next,
     /// Retry the same request after the wait.
     Retry(WaitCondition),
-    /// Continue with the next request after the wait.
+    /// Wait for the given condition, and then continue with the next request.
     Blocked(WaitCondition),
 }
 
 /// Why a request does not reach the next stage.
 pub(super) enum HaltReason {
-    /// The request must wait, or the stage has already answered or forwarded it.
+    /// The request must wait, or the current dispatch stage has already answered or forwarded it.
     Flow(ConnectionAction),
     /// The request was rejected. The error is boxed to keep each stage's result small.
     Refused(Box<CommandError>),

@@ -1,5 +1,5 @@
-//! The fourth stage of dispatch: runs a request as a [unit](crate::run::unit), then decides whether
-//! to keep the result or to discard it and retry.
+//! The fourth stage of dispatch. It runs a request as one [unit of work](crate::run::unit), and
+//! then decides whether to keep the result or to discard it and retry.
 
 use aryavarth_acl::spec::SpecialCommand;
 use aryavarth_base::clock;
@@ -88,8 +88,9 @@ impl RequestExecutor<'_> {
             self.discard_run(session, output, start);
             return Err(prepare_retry(needs, session).into());
         }
-        // Only readers need to check whether a dataset replacement has moved their keys. A writer
-        // holds its queue's lock, which keeps the replacement from advancing.
+        // A dataset replacement may have moved the keys while the command ran. Only reads need to
+        // check for this, because a write holds the lock on its write queue, which keeps the
+        // replacement from advancing.
         if !place.is_writer
             && !matches!(after, Some(DeferredWork::Task))
             && self.has_outdated_view(session, spec)
@@ -208,8 +209,8 @@ impl RequestExecutor<'_> {
 fn prepare_retry(needs: RestartReason, session: &mut Session) -> WaitCondition {
     match needs {
         RestartReason::Records => return WaitCondition::Disk,
-        // Once its non-blocking attempts are used up, the request moves from the worker to another
-        // thread if possible.
+        // The request has used up its attempts to run without blocking. Allow it to block, which
+        // moves it from the worker to another thread if possible.
         RestartReason::BlockingReads | RestartReason::OtherThread => {
             session.wait_state_mut().allow_blocking_reads()
         }

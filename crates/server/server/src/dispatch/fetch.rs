@@ -63,8 +63,8 @@ fn request_keys(reader: &Reader<'_>, spec: &CommandSpec, args: Args<'_>, left: &
     }
 }
 
-/// Returns whether a request can be rolled back after a cache miss and has not yet reached its
-/// limit of fetches.
+/// Returns whether a request may run without blocking on the disk. It must be safe to roll back and
+/// retry after a cache miss, and it must not have reached the limit on fetches.
 #[cold]
 pub(super) fn can_run_nonblocking(session: &Session, spec: &'static RegisteredCommand) -> bool {
     let is_repeatable = match spec.special {
@@ -83,9 +83,12 @@ fn is_repeatable_command(spec: &'static RegisteredCommand) -> bool {
 /// Records the cache misses of the next requests in a pipeline, so that their records are read by
 /// the same fetch.
 #[cold]
-pub(crate) fn prefetch_pipeline<'a>(reader: &Reader<'_>, next: impl Iterator<Item = Args<'a>>) {
+pub(crate) fn prefetch_pipeline<'a>(
+    reader: &Reader<'_>,
+    next_requests: impl Iterator<Item = Args<'a>>,
+) {
     let mut left = MAX_REQUESTED;
-    for args in next {
+    for args in next_requests {
         if let Some(spec) =
             registry::resolve(&args).filter(|spec| spec.accepts_arg_count(args.len()))
         {

@@ -19,7 +19,8 @@ impl RoutedRequest<'_, '_> {
             // a different node.
             && (self.session.read_preference() != ReadPreference::Local || self.spec.special != SpecialCommand::Scan)
             && !self.session.is_in_transaction()
-            // The local replica may be missing a write that was committed before the `WATCH`.
+            // Do not read locally while keys are being watched on another node, because the local
+            // replica may be missing a write that was committed before the `WATCH`.
             && !self.session.watched_keys().is_remote()
             && !self.spec.waits_for_keys()
             && self.spec.flags.contains(Flags::READONLY)

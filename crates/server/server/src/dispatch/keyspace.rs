@@ -16,8 +16,8 @@ const AMBIGUOUS: CommandError = CommandError::text(
 );
 
 impl RoutedRequest<'_, '_> {
-    /// Returns the route of a command that has no key arguments, or `None` if this node answers it
-    /// alone.
+    /// Returns the route of a command that has no key arguments, or `None` if this node can answer
+    /// it without involving other nodes.
     pub(super) fn route_to_all_shards(&self) -> Option<Route> {
         let command = match self.spec.special {
             SpecialCommand::DbSize => KeyspaceCommand::Count,
@@ -39,8 +39,8 @@ impl RoutedRequest<'_, '_> {
         // even if it continues on another pooled connection.
         let cursor = self.args.get(1).filter(|_| command == KeyspaceCommand::Scan);
         let flags = self.session.client().flags();
-        // These commands give an equivalent result whether the client sends them once or to every
-        // node.
+        // These commands give an equivalent result whether the client sends them to a single node
+        // or to every node.
         let is_repeatable = matches!(command, KeyspaceCommand::Flush | KeyspaceCommand::Random);
         match cursor.and_then(is_cluster_cursor) {
             Some(true) => {}

@@ -80,8 +80,8 @@ impl RequestExecutor<'_> {
     /// lock would block the worker.
     #[cold]
     fn avoid_long_proposal(&self, queue_id: QueueId) -> Result<(), HaltReason> {
-        // Read the change counter before checking again, so that the end of the proposal cannot be
-        // missed.
+        // Read the lock change counter before rechecking the queue. If the proposal finishes after
+        // the check, the counter will differ and the request will be woken.
         let changes = self.server.data.lock_change_count();
         match self.server.data.is_queue_held_by_background_job(queue_id) {
             true => Err(WaitCondition::Lock { changes }.into()),
@@ -129,8 +129,9 @@ impl RequestExecutor<'_> {
         if let Some(until) = self.paused_until(session, spec) {
             return Err(WaitCondition::Pause(until).into());
         }
-        // Reject the write if the server has become a replica since the request was admitted. A
-        // replica may keep its dataset, so the data must continue to match its replication offset.
+        // Reject the write if the server has become a replica since the request was admitted. A new
+        // replica may keep its existing dataset, and a local write would make that dataset
+        // inconsistent with the replication offset.
         if spec.flags.contains(Flags::WRITE) {
             server.check_writable(session.request_origin())?;
         }
@@ -218,7 +219,8 @@ impl RequestExecutor<'_> {
         let queue_id =
             data.queue_for_optional_key(|| session.queued_keys().first().copied().or_else(watched));
         debug_assert!(
-            // A transaction that will be rejected may have keys in several queues.
+            // A transaction with errors is exempt from this check. It will be rejected, so its keys
+            // may belong to different write queues.
             session.transaction().is_none_or(|transaction| transaction.has_errors())
                 || session.queued_keys().iter().all(|key| data.queue_for_key(key) == queue_id),
             "all keys of a transaction are in one queue"

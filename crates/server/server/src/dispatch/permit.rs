@@ -204,8 +204,9 @@ impl RequestExecutor<'_> {
         let error = aborted.as_ref().unwrap_or(error);
         let is_multi = spec.is_some_and(|spec| spec.special == SpecialCommand::Multi);
         if is_multi && session.request_origin() != RequestOrigin::Client {
-            // The transaction was forwarded as a whole, so its commands follow the rejected
-            // `MULTI`. Open a transaction anyway to keep them from running individually.
+            // The transaction was forwarded as a whole, so its commands will still arrive even
+            // though `MULTI` was rejected. Open a transaction anyway, to prevent those commands
+            // from running individually.
             session.begin_transaction();
         }
         session.fail_transaction();
@@ -225,8 +226,8 @@ impl RequestExecutor<'_> {
     }
 }
 
-/// Refuses to run a command on another node if it concerns only the node that the client is
-/// connected to.
+/// Fails if the command must not be forwarded because it applies only to the node that the client
+/// is connected to.
 fn check_forwardable(spec: &CommandSpec) -> CommandResult {
     if spec.is_forwardable() {
         return Ok(());

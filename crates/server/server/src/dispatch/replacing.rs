@@ -1,11 +1,11 @@
 //! Serves reads while the new dataset is swapped in, after a [replacement](crate::replacement) has
 //! committed.
 //!
-//! During the swap, the keys are spread over two keyspaces. A read that names its keys finds them
-//! through the current [`KeyView`] and does not wait. Scans, counts, searches, scripts and
-//! transactions wait until the replacement has finished, because they need either a complete
-//! keyspace or the lock that the replacement holds. Writes wait only briefly before they are
-//! rejected.
+//! During the swap, the keys are spread over two keyspaces. A read command with explicit key
+//! arguments finds its keys through the current [`KeyView`] and does not wait. Scans, counts,
+//! searches, scripts and transactions wait until the replacement has finished, because they need
+//! either a complete keyspace or the lock that the replacement holds. Writes wait only briefly
+//! before they are rejected.
 
 use std::time::Duration;
 
@@ -41,7 +41,8 @@ const STILL_REPLACING: CommandError = CommandError::retry(
 enum Dependency {
     None,
     NamedKeys,
-    /// The request needs complete databases, or the new dataset's functions and indexes.
+    /// The request depends on the whole new dataset, because it accesses entire databases or uses
+    /// functions or search indexes.
     Everything,
 }
 
@@ -65,8 +66,8 @@ fn dependency(session: &Session, spec: &RegisteredCommand) -> Dependency {
 }
 
 impl RequestExecutor<'_> {
-    /// Selects the key view through which a request reads, or postpones the request if the current
-    /// view cannot serve it.
+    /// Selects the `KeyView` that a request reads from, which matters while the dataset is being
+    /// replaced. Postpones the request if it cannot be served from the current view.
     #[inline(always)]
     pub(super) fn select_key_view(
         &mut self,
@@ -87,9 +88,9 @@ impl RequestExecutor<'_> {
         spec: &RegisteredCommand,
         view: KeyView,
     ) -> Result<(), HaltReason> {
-        // Nodes learn that a dataset replacement has committed at different times. No node may
-        // serve the new data while another current or future shard leader could still serve the old
-        // data.
+        // Not all nodes learn at the same time that a dataset replacement has committed. No node
+        // may serve the new data while another current or future shard leader could still serve the
+        // old data.
         let is_unannounced = view == KeyView::Staged
             && self.server.cluster.is_some()
             && self.server.loading.views.age() < PROPAGATION_DELAY;
@@ -116,8 +117,8 @@ impl RequestExecutor<'_> {
             && dependency(session, spec) != Dependency::None
     }
 
-    /// Wraps a background job so that a dataset replacement cannot move keys out of the job's view
-    /// until the job has finished.
+    /// Wraps a background job so that its view of the keys stays pinned until the job finishes. A
+    /// dataset replacement cannot move keys out of a pinned view.
     #[cold]
     pub(super) fn pin_view(&self, session: &Session, spec: &RegisteredCommand, job: Job) -> Job {
         if dependency(session, spec) == Dependency::None {

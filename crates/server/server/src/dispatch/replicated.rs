@@ -75,8 +75,8 @@ fn need(scripting: &Scripting, session: &Session, spec: &RegisteredCommand) -> N
         ExecutingNode::LeaderOfKeys => Need::Data,
         ExecutingNode::Leader => Need::Leader,
         ExecutingNode::Node => Need::Node,
-        // A follower also runs scripts for clients that read from it, so these commands stay local
-        // while a script is running here.
+        // A follower also runs scripts for the clients that read from it. While a script is running
+        // on this node, commands that target the running script are therefore handled locally.
         ExecutingNode::NodeWithScript if scripting.running.longest_running().is_some() => {
             Need::Node
         }
@@ -149,8 +149,9 @@ impl<'s> Router<'s> {
             Need::Operation => session.mark_as_operator(),
             _ => session.record_local_command(|| leadership.term()),
         }
-        // Retry a failed login on the leader, which may know users that this node lacks because
-        // they are newer or come from its own ACL file.
+        // Retry a failed login on the leader. The leader may know users that this node does not,
+        // either because they were created recently or because they come from the leader's own ACL
+        // file.
         if matches!(spec.special, SpecialCommand::Auth | SpecialCommand::Hello)
             && let Some(leader) = leadership.remote_leader()
             && has_invalid_credentials(&self.server.acl, spec, args)
@@ -160,8 +161,8 @@ impl<'s> Router<'s> {
         KeyLocation::Nowhere
     }
 
-    /// Checks that a single shard holds all keys. If the cluster turns out to be sharded, this node
-    /// is about to shut down.
+    /// Checks that the cluster is a replicated server, in which a single shard holds all keys. If
+    /// the cluster turns out to be sharded, the check fails, and this node will shut down shortly.
     fn check_mode(&self, session: &Session) -> Result<(), CommandError> {
         if session.has_run_leader_command() && self.cluster.shards.slots().split_count() == 0 {
             return Ok(());

@@ -47,8 +47,9 @@ const LEADER_TIMEOUT: Timeout = Timeout::from_secs(2);
 /// Delay before retrying a request that raced with a shard split, a new term, or a follower
 /// applying log entries.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(2);
-/// Maximum time between routing attempts. Some routes change purely through a timeout, such as that
-/// of an isolated leader, and no event signals this.
+/// Maximum time between routing attempts. Periodic retries are needed because a route can change
+/// without any event, merely because a timeout expires. This happens, for example, when a leader is
+/// isolated.
 const LONGEST_SLEEP: Duration = Duration::from_millis(100);
 
 pub(crate) enum Route {
@@ -75,7 +76,8 @@ pub(super) enum KeyLocation {
 }
 
 impl RequestExecutor<'_> {
-    /// Returns the leadership that a request relies on, if it runs on this node.
+    /// Routes a request. If the request is to run on this node, returns the shard leadership that
+    /// this node must hold for it.
     #[inline(always)]
     pub(super) fn route(
         &mut self,
@@ -294,9 +296,9 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             && self.server.replicated.is_none()
     }
 
-    /// Returns whether a command is only queued here because its transaction will be forwarded as a
-    /// whole. A `WATCH` inside the transaction is also handled (and rejected) locally, because the
-    /// leader does not know about the transaction yet.
+    /// Returns whether the command belongs to a transaction that will later be forwarded as a
+    /// whole, so that this node only needs to queue it. A `WATCH` inside the transaction is also
+    /// handled (and rejected) locally, because the leader does not know about the transaction yet.
     fn is_queued_for_forwarding(&self) -> bool {
         self.session.is_in_transaction()
             && (!self.spec.runs_in_multi || self.spec.special == SpecialCommand::Watch)
@@ -320,7 +322,8 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             ServingStatus::Leads(lease) => {
                 let needed =
                     RequiredLeadership::Of(ShardLeadershipTerm { shard, term: lease.term, splits });
-                // `EXEC` cannot be rerun, so leadership is confirmed with a quorum before it reads.
+                // Treat `EXEC` as a read, so that leadership is confirmed with a quorum before it
+                // runs. This cannot be left until later, because `EXEC` cannot be rerun.
                 let reads = self.spec.special == SpecialCommand::Exec
                     || self.spec.flags.contains(Flags::READONLY);
                 if reads
@@ -332,8 +335,9 @@ impl<'r, 's> RoutedRequest<'r, 's> {
                 }
                 if self.spec.needs_lock() {
                     let queue_id = QueueId::from_shard(shard);
-                    // Lock the queue before checking whether the shard is closed, so that a
-                    // leadership transfer cannot find the queue idle just before this write.
+                    // Lock the queue before checking whether writes to the shard are paused.
+                    // Otherwise, a leadership transfer could pause writes and find the queue idle
+                    // between this check and the write.
                     let state = self.turn.access.lock_queue(queue_id);
                     if local.are_writes_paused() {
                         self.turn.access.release_queue();
@@ -354,8 +358,8 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             {
                 self.route_to_local_replica((shard, slot))
             }
-            // Wait instead of redirecting, because the last known leader may be down with no quorum
-            // to elect another.
+            // If no quorum of the shard is reachable, wait instead of redirecting. The last known
+            // leader may be down, and no new one can be elected.
             ServingStatus::Elsewhere(_) | ServingStatus::Absent
                 if !cluster.views.latest_view().has_reachable_quorum(shard) =>
             {
@@ -463,9 +467,9 @@ pub(super) fn retry_after_delay(server: &Server, session: &mut Session) -> Route
     }
 }
 
-/// Returns how much of [`LEADER_TIMEOUT`] remains, or `None` if it has elapsed. A command in an
-/// already failed transaction gets no time, because otherwise each pipelined command would wait for
-/// the full timeout.
+/// Returns how much of [`LEADER_TIMEOUT`] remains, or `None` if it has elapsed. Also returns `None`
+/// inside a transaction that has already failed, because otherwise each of its pipelined commands
+/// would wait for the full timeout.
 fn time_left(server: &Server, session: &mut Session) -> Option<Duration> {
     if session.transaction().is_some_and(|transaction| transaction.has_errors()) {
         return None;
@@ -477,15 +481,19 @@ fn time_left(server: &Server, session: &mut Session) -> Option<Duration> {
 /// Waits until the cluster's routing has changed.
 ///
 /// Changes are counted from the session's previous wait, not from the start of this request. This
-/// can cause one unnecessary retry, but saves requests that never wait from reading the change
-/// counter.
-pub(super) fn await_route_change(server: &Server, session: &mut Session, left: Duration) -> Route {
+/// can cause one unnecessary retry, but it means that only requests that wait have to read the
+/// change counter.
+pub(super) fn await_route_change(
+    server: &Server,
+    session: &mut Session,
+    remaining_time: Duration,
+) -> Route {
     let count = server
         .cluster
         .as_ref()
         .map_or(0, |cluster| cluster.shards.route_change_signal().change_count());
     let changes = session.wait_state_mut().swap_route_change_count(count);
-    let until = clock::monotonic_now() + left.min(LONGEST_SLEEP);
+    let until = clock::monotonic_now() + remaining_time.min(LONGEST_SLEEP);
     Route::Later(WaitCondition::NoRoute { changes, until })
 }
 

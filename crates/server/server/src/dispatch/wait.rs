@@ -1,9 +1,9 @@
 //! Defines everything that a connection can wait for, and how each wait ends.
 //!
 //! Some waits end with an event for that connection, such as the result of its job. The others are
-//! [polled](WaitCondition::needs_polling): the worker calls [`WaitCondition::has_finished`] before it sleeps, and a thread
-//! that changes the condition wakes the workers afterwards. No wake-up can be lost in between, so
-//! only a [deadline](WaitCondition::deadline) needs a timer.
+//! [polled](WaitCondition::needs_polling): the worker calls [`WaitCondition::has_finished`] before
+//! it sleeps, and a thread that changes the condition wakes the workers afterwards. No wake-up can
+//! be lost in between, so only a [deadline](WaitCondition::deadline) needs a timer.
 //!
 //! Commands do not choose a [`WaitCondition`] themselves. A command either fails with a
 //! [`RestartReason`](aryavarth_keyspace::error::RestartReason), and is rolled back and retried, or
@@ -25,8 +25,9 @@ use crate::server::Server;
 pub enum WaitCondition {
     /// Waits for the connection's background job to finish.
     Job,
-    /// Waits for records that were not in memory. The caller must
-    /// [take](crate::run::RequestExecutor::take_cache_misses) the misses and fetch them from disk.
+    /// Waits for records to be read from disk. The caller must
+    /// [take](crate::run::RequestExecutor::take_cache_misses) the list of cache misses and fetch
+    /// those records.
     Disk,
     /// Waits until the given monotonic time.
     Until(Duration),
@@ -73,8 +74,8 @@ impl WaitCondition {
         WaitCondition::FullQueue { queue_id, completed, has_lease: lease.is_some() }
     }
 
-    /// Returns whether the worker has to call [`has_finished`](Self::has_finished) to detect the end of the
-    /// wait.
+    /// Returns whether the worker has to call [`has_finished`](Self::has_finished) to detect the
+    /// end of the wait.
     pub(crate) fn needs_polling(self) -> bool {
         !matches!(
             self,
@@ -97,8 +98,8 @@ impl WaitCondition {
         }
     }
 
-    /// Returns whether a polled wait has ended by `now`. If not, `worker` is woken when that
-    /// changes.
+    /// Polls the condition and returns whether the wait has ended by `now`. If it has not, `worker`
+    /// will be woken when it ends.
     pub(crate) fn has_finished(
         self,
         server: &Server,

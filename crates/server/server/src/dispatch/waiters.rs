@@ -1,7 +1,7 @@
 //! Reruns blocked commands, such as `BLPOP`, after one of their keys has been written.
 //!
-//! Each key has a line of blocked clients, which are served in arrival order. A long line is served
-//! in time slices so that it does not starve the worker's other requests.
+//! The clients blocked on a key wait in line and are served in arrival order. A long line of
+//! clients is served in time slices so that it does not starve the worker's other requests.
 //!
 //! ```text
 //!  XADD s ─▶ line of `s`: 3,000 commands ─ 1 ms ─▶ other requests of the worker ─▶ the rest of the line
@@ -31,12 +31,12 @@ use crate::run::{RequestExecutor, ServerContext};
 
 /// Maximum time that a thread spends serving blocked commands before it yields to other requests.
 const SERVING_TIME: Duration = Duration::from_millis(1);
-/// Minimum number of short commands and keys served per time slice, however slow the thread is.
-/// Reads can run between slices, so this minimum makes a small group of blocked clients appear to
-/// be served atomically, as in Redis.
+/// Minimum amount of work per time slice, counted in short commands and keys. It applies even if
+/// the thread is slow and the slice has expired. Reads can run between slices, so the minimum
+/// ensures that a small group of blocked clients appears to be served atomically, as in Redis.
 const SERVED_TOGETHER: usize = 16;
-/// Number of reply bytes that count as one additional command when measuring the work done in a
-/// time slice.
+/// The work done in a time slice is measured in commands. A reply counts as one additional command
+/// for every multiple of this many bytes.
 const SHORT_REPLY: usize = 1024;
 
 /// The deadline and progress of one time slice spent serving blocked clients.
@@ -70,8 +70,8 @@ struct AwaitedValue {
 }
 
 impl RequestExecutor<'_> {
-    /// Blocks a command on its keys and returns its deadline, if any. The keys' queue must have
-    /// been locked since the command began.
+    /// Blocks a command on its keys and returns its deadline, if any. The caller must have held the
+    /// lock on the keys' write queue since the command began.
     pub(crate) fn begin_key_wait(
         &mut self,
         session: &mut Session,
@@ -102,8 +102,9 @@ impl RequestExecutor<'_> {
         until
     }
 
-    /// Serves the clients blocked on any newly written keys of the locked queue. This is called
-    /// after each command, and also before it because other threads may have written.
+    /// Serves the clients that are blocked on keys that have just been written in the currently
+    /// locked write queue. This is called after each command. It is also called before each
+    /// command, because other threads may have written keys in the meantime.
     #[inline]
     pub(crate) fn serve_waiters(&mut self) {
         if let Some(state) = self.access.locked_queue()
@@ -139,8 +140,9 @@ impl RequestExecutor<'_> {
         if self.access.lock_queue(queue_id).locks().are_all_keys_locked() {
             return;
         }
-        // Do not serve during a leadership transfer, which would leave the outcome of a pop
-        // unknown. If the transfer fails, the next tick serves the blocked clients.
+        // Do not serve blocked clients during a leadership transfer, because a pop that is in
+        // flight when the leader changes has an unknown outcome. If the transfer fails, they are
+        // served on the next tick.
         if self
             .server
             .cluster
@@ -212,8 +214,8 @@ impl RequestExecutor<'_> {
         }
     }
 
-    /// Returns the type of a key's value and records its expiry time, at which blocked stream
-    /// consumers must be woken.
+    /// Returns the type of a key's value. Also records the key's expiry time, because blocked
+    /// stream consumers must be woken when the key expires.
     fn record_key_expiry(
         &mut self,
         queue_id: QueueId,

@@ -29,8 +29,8 @@ const LONGEST: usize = 1 << 16;
 /// most inputs.
 const INPUTS_PER_SERVER: usize = 500;
 
-/// Loads an RDB file and returns the number of values. A wrong checksum does not hinder the fuzzer,
-/// because it is verified last.
+/// Loads an RDB file and returns the number of values. The checksum is verified last, so fuzz
+/// inputs with a wrong checksum still exercise the parser.
 pub fn rdb(bytes: &[u8]) -> usize {
     let Ok(mut snapshot) = RdbReader::open_aof_base(bytes, LONGEST) else { return 0 };
     let mut packed = Vec::new();
@@ -143,9 +143,9 @@ impl Destination {
         super::stop(&self.server.data, &self.server.log, self.committer);
     }
 
-    /// Returns the commands in `packed` that write keys, followed by commands that read and delete
-    /// those keys. All other commands are dropped, because they could reach the real disk or
-    /// network.
+    /// Selects the commands in `packed` that write keys, and appends new commands that read and
+    /// delete those keys. All other commands in `packed` are dropped, because they could reach the
+    /// real disk or network.
     fn writes_among(&self, packed: &[u8]) -> Vec<u8> {
         let mut writes = Vec::new();
         let mut keys = BTreeSet::new();

@@ -7,8 +7,8 @@
 use aryavarth_lua::{Host, Interpreter, LogLevel, Script, ScriptControl, ScriptRng};
 use aryavarth_resp::{OwnedRequest, Protocol, Reply, is_single_reply};
 
-/// Fixed scripts that pass fuzzed arguments to the library functions that parse input. Mutating a
-/// script usually only breaks its syntax.
+/// Fixed scripts that pass fuzzed arguments to the library functions that parse input. They are
+/// needed because fuzzing the script text itself usually just produces syntax errors.
 const CALLS: [&str; 8] = [
     "local v = cjson.decode(ARGV[1]) return {v, cjson.encode(v), cmsgpack.pack(v)}",
     "local v = {cmsgpack.unpack(ARGV[1])} return {v, cmsgpack.pack(v), cjson.encode(v)}",

@@ -11,7 +11,8 @@ use aryavarth_query::{
 use aryavarth_resp::OwnedRequest;
 use aryavarth_search_index::{Index, SavedGraphs};
 
-/// Memory budget of one search, in bytes. Each timeout check is charged as one kilobyte.
+/// Memory budget of one search, in bytes. Each check for a timeout also uses up one kilobyte of
+/// this budget, which bounds the running time.
 const MOST: usize = 16 << 20;
 /// Minimum number of bytes charged per memory check. Real usage cannot be measured, because fuzzers
 /// install their own allocator.

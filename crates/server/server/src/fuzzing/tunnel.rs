@@ -7,8 +7,8 @@ use aryavarth_connections::net::tunnel::{TunnelLink, TunnelOwner};
 use aryavarth_connections::session::handover::SessionHandover;
 use futures_util::FutureExt;
 
-/// Feeds a link with messages separated by 0xFE, and echoes the data of each tunnel. Returns the
-/// number of sessions decoded.
+/// Splits `bytes` into messages at each 0xFE byte and feeds them to a `TunnelLink`. Data that
+/// arrives on a tunnel is echoed back. Returns the number of sessions decoded.
 pub fn tunnel(bytes: &[u8]) -> usize {
     let link = Arc::<TunnelLink>::default();
     let owner = TunnelOwner { worker: 0, client: ClientId(1) };

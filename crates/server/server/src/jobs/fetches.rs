@@ -14,7 +14,7 @@ use aryavarth_connections::net::{WorkerHandle, WorkerMessage};
 
 use crate::server::Server;
 
-/// Maximum number of requests that share a thread.
+/// Maximum number of requests whose disk fetches are handled together by one thread.
 const MAX_SHARED: usize = 16;
 
 /// One worker's requests whose disk fetches have not been started yet.
@@ -26,7 +26,8 @@ impl PendingFetches {
         self.0.push((client, misses));
     }
 
-    /// Starts all fetches. `worker` gets a message for each client whose records are in memory.
+    /// Starts all pending disk reads. As soon as a client's records have been loaded into memory,
+    /// `worker` is sent a message for that client.
     #[inline]
     pub fn start(&mut self, server: &Arc<Server>, worker: &Arc<WorkerHandle>) {
         if self.0.is_empty() {

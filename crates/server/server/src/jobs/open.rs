@@ -1,7 +1,8 @@
 //! Tracks the queued and running jobs of each client.
 //!
-//! A client has at most one job, but an ID can have several: a restarted node reuses the IDs of its
-//! forwarded clients while their old jobs may still be running here.
+//! A client has at most one job, but several jobs can have the same client ID. This is because a
+//! restarted node reuses the IDs of its forwarded clients while their old jobs may still be running
+//! here.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -55,9 +56,9 @@ impl Drop for ActiveJobGuard {
 }
 
 impl ActiveJobs {
-    pub fn add(&self, client: ClientId, purpose: JobDescription) -> ActiveJobGuard {
+    pub fn add(&self, client: ClientId, description: JobDescription) -> ActiveJobGuard {
         let end = End::default();
-        self.0.lock().entry(client).or_default().push((purpose, Arc::clone(&end)));
+        self.0.lock().entry(client).or_default().push((description, Arc::clone(&end)));
         ActiveJobGuard { jobs: self.clone(), client, end }
     }
 
@@ -80,8 +81,8 @@ impl PendingWriteJobs {
         self.0.iter().all(|end| end.get().is_some())
     }
 
-    /// Blocks until all these jobs have finished. User jobs must not call this, because one of the
-    /// writers may need the caller's thread.
+    /// Blocks until all of these jobs have finished. This must not be called from a user's job,
+    /// because one of the awaited jobs may need the caller's thread in order to run.
     pub fn wait_until_finished(&self) {
         for end in &self.0 {
             end.wait();

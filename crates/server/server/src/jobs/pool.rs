@@ -21,9 +21,10 @@ use parking_lot::{Condvar, Mutex};
 pub(super) struct PoolConfig {
     /// The prefix of the thread names, to which each thread's number is appended.
     pub name: &'static str,
-    /// Number of threads that one owner can occupy.
+    /// Maximum number of threads that can run the tasks of a single `TaskOwner` at the same time.
     pub shared: usize,
-    /// Maximum number of threads, including the extra ones for owners that have no running task.
+    /// Maximum number of threads in the pool. The threads in excess of `shared` are reserved for
+    /// task owners that have no task running yet.
     pub most: usize,
     /// Stack size of each thread, in bytes.
     pub stack_size: usize,
@@ -38,7 +39,7 @@ pub(super) enum TaskOwner {
     User(Arc<[u8]>),
 }
 
-/// The scheduling state of an owner that has tasks in the pool.
+/// The scheduling state of one task owner, such as a user, that currently has tasks in the pool.
 struct Share<T> {
     /// Number of this owner's tasks that are ready or running.
     admitted: usize,
@@ -129,8 +130,8 @@ struct State<T> {
 }
 
 impl<T: Send + 'static> Pool<T> {
-    pub fn new(kind: &'static PoolConfig) -> Pool<T> {
-        let state = State { schedule: Schedule::new(kind), threads: None, is_closed: false };
+    pub fn new(config: &'static PoolConfig) -> Pool<T> {
+        let state = State { schedule: Schedule::new(config), threads: None, is_closed: false };
         Pool(Arc::new(Shared {
             state: Mutex::new(state),
             changed: Condvar::new(),
@@ -143,45 +144,47 @@ impl<T: Send + 'static> Pool<T> {
         self.0.state.lock().threads.get_or_insert_default();
     }
 
-    /// Starts all shared threads now. `perform` creates the closure with which each thread runs its
-    /// tasks.
-    pub fn spawn_shared_threads<P>(&self, perform: impl Fn() -> P) -> std::io::Result<()>
+    /// Starts all shared threads now. `make_handler` creates the closure with which each thread
+    /// runs its tasks.
+    pub fn spawn_shared_threads<P>(&self, make_handler: impl Fn() -> P) -> std::io::Result<()>
     where
         P: Fn(T) + Send + 'static,
     {
         let mut state = self.0.state.lock();
         // Start enough threads for any tasks that were admitted before this call.
         (0..state.schedule.kind.shared.max(state.schedule.admitted))
-            .try_for_each(|_| self.start_thread(&mut state, perform()))
+            .try_for_each(|_| self.start_thread(&mut state, make_handler()))
     }
 
     /// Submits a task, starting a thread if necessary. A closed pool drops the task, because all
     /// connections have closed by then.
-    pub fn submit<P>(&self, owner: TaskOwner, work: T, perform: impl FnOnce() -> P)
+    pub fn submit<P>(&self, owner: TaskOwner, task: T, make_handler: impl FnOnce() -> P)
     where
         P: Fn(T) + Send + 'static,
     {
         let mut state = self.0.state.lock();
         if state.is_closed {
-            // Unlock before the task is dropped, because its destructor may submit another task.
+            // Release the lock before dropping the task, because the task's destructor may submit
+            // another task.
             return drop(state);
         }
-        state.schedule.add(owner, work);
+        state.schedule.add(owner, task);
         if state.threads.as_ref().is_some_and(|threads| threads.len() < state.schedule.admitted) {
-            self.grow(&mut state, perform());
+            self.grow(&mut state, make_handler());
         }
         drop(state);
         self.0.changed.notify_one();
     }
 
-    /// Starts the first thread, if that is possible. Returns whether the pool has one.
-    pub fn ensure_thread<P>(&self, perform: impl FnOnce() -> P) -> bool
+    /// Tries to start a thread if the pool has none yet. Returns whether the pool now has at least
+    /// one thread.
+    pub fn ensure_thread<P>(&self, make_task_handler: impl FnOnce() -> P) -> bool
     where
         P: Fn(T) + Send + 'static,
     {
         let mut state = self.0.state.lock();
         if state.threads.as_ref().is_some_and(Vec::is_empty) {
-            self.grow(&mut state, perform());
+            self.grow(&mut state, make_task_handler());
         }
         state.threads.as_ref().is_some_and(|threads| !threads.is_empty())
     }
@@ -209,8 +212,8 @@ impl<T: Send + 'static> Pool<T> {
         Ok(())
     }
 
-    /// Returns a sampling function for the watchdog, which yields the number of tasks started so
-    /// far, or `None` if no task is ready to start.
+    /// Returns a function with which the watchdog samples the pool's progress. The function returns
+    /// the number of tasks started so far, or `None` if no task is ready to start.
     ///
     /// If a task is ready, the function also wakes another thread, in case the one that was woken
     /// first is stuck.
@@ -230,9 +233,9 @@ impl<T: Send + 'static> Pool<T> {
         self.0.state.lock().schedule.shares.values().any(|share| !share.waiting.is_empty())
     }
 
-    /// Removes and returns the waiting tasks that match `is_removed`.
-    pub fn remove_waiting_tasks(&self, is_removed: impl Fn(&T) -> bool) -> Vec<T> {
-        self.0.state.lock().schedule.remove_waiting(is_removed)
+    /// Removes and returns the waiting tasks that match `should_remove`.
+    pub fn remove_waiting_tasks(&self, should_remove: impl Fn(&T) -> bool) -> Vec<T> {
+        self.0.state.lock().schedule.remove_waiting(should_remove)
     }
 
     /// Runs the next piece of work on this thread. Returns whether there was one.

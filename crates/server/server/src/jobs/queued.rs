@@ -13,7 +13,8 @@ const SHORT: usize = 16 << 10;
 
 #[derive(Default)]
 pub(super) struct QueuedRequests {
-    /// Total size of the counted requests that are waiting for a thread, in bytes.
+    /// Total size in bytes of the requests that are waiting for a thread. Short requests are not
+    /// counted.
     total: Arc<AtomicUsize>,
 }
 

@@ -26,7 +26,7 @@ pub(crate) struct KeyViews {
     pins: [Arc<AtomicUsize>; VIEWS.len()],
 }
 
-/// Keeps a view valid until it is dropped.
+/// A guard that keeps a `KeyView` valid for as long as the guard exists.
 pub(crate) struct PinnedView(Arc<AtomicUsize>);
 
 impl KeyViews {
@@ -35,7 +35,7 @@ impl KeyViews {
         VIEWS[self.current.load(SeqCst)]
     }
 
-    /// Makes `view` the view of new requests. Calls must not overlap.
+    /// Sets the key view that new requests will use. This method must not be called concurrently.
     pub(super) fn set(&self, view: KeyView) {
         if self.current_view() != view {
             self.changed_at.store(clock::monotonic_now().as_micros() as u64, SeqCst);

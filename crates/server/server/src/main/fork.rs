@@ -33,7 +33,8 @@ pub fn main() -> ExitCode {
     match fork(&data_dirs, &Config::default().store_options()) {
         Ok(forked) => {
             let text = if style == OutputStyle::Json { to_json(&forked) } else { to_text(&forked) };
-            // The fork is complete even if the reader has closed the pipe.
+            // Ignore write errors, such as a closed pipe, because the cluster has already been
+            // forked successfully.
             let _ = writeln!(io::stdout(), "{text}");
             ExitCode::SUCCESS
         }

@@ -2,8 +2,8 @@
 //! feature, which release builds do not have.
 //!
 //! The environment variable `PLANTED_PANIC` names a file. The first server to store a key removes
-//! that file and panics. The panic therefore fires only once however many servers are running, and
-//! a retried test would pass.
+//! that file and panics. The panic therefore fires only once, no matter how many servers are
+//! running, and the test would pass if it were retried.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -139,7 +139,8 @@ fn serve(mut arguments: RedisArguments) -> Result<()> {
     choose_cluster_addresses(&mut config);
     let usual_pid_file = is_in_background.then(|| PathBuf::from("/var/run/redis.pid"));
     let pid_file = config.pidfile.clone().or(usual_pid_file);
-    // In the background, standard output only notifies the parent that the server is ready.
+    // When running in the background, log to standard error. Standard output is used only to tell
+    // the parent process that the server is ready.
     let console = if is_in_background { ConsoleStream::Stderr } else { ConsoleStream::Stdout };
     let log_ready = ready_message(&config);
     let has_logfile = config.logfile.is_some();
@@ -149,7 +150,8 @@ fn serve(mut arguments: RedisArguments) -> Result<()> {
         }
         running.server().loading.on_finished(log_ready);
         if is_in_background {
-            // Scripts read the log file as soon as the parent has exited.
+            // Flush the log first, because startup scripts read the log file as soon as the parent
+            // process has exited.
             aryavarth_os::logging::flush();
             // Ignore write errors, because the parent that waits for this line may have exited.
             let _ = writeln!(io::stdout(), "ready");
@@ -158,7 +160,8 @@ fn serve(mut arguments: RedisArguments) -> Result<()> {
     if let Some(path) = &pid_file {
         remove(path);
     }
-    // Programs that start Redis look in its log for a reason, such as "Address already in use".
+    // Write the failure to the log as well. Programs that launch Redis search its log for the
+    // reason why it failed, such as "Address already in use".
     if let Err(Failure::Reported { message, .. }) = &outcome
         && (has_logfile || !is_output_merged())
     {
@@ -167,7 +170,8 @@ fn serve(mut arguments: RedisArguments) -> Result<()> {
     outcome
 }
 
-/// Returns a function that logs the readiness message that programs which launch Redis wait for.
+/// Returns a function that logs the same readiness message as Redis. Programs that launch Redis
+/// wait for that message.
 fn ready_message(config: &Config) -> fn() {
     match (config.port, config.tls_port) {
         (0, 0) => || tracing::info!("* Ready to accept connections unix"),

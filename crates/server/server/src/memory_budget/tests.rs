@@ -26,7 +26,8 @@ fn index_limit(planner: &mut BudgetPlanner, usable: u64, left: u64, index: u64) 
 }
 
 /// Returns a measurement of a 128 MB container whose log and 5 MB space reserve are on a large
-/// tmpfs. The files are already limited to the memory that the process does not use.
+/// tmpfs. The size limit for the files is already set to the amount of memory that the process
+/// leaves unused.
 fn on_tmpfs(log: u64, process: u64) -> MemoryMeasurement {
     let files = log + 5;
     let limit = 128 - 12 - process;

@@ -20,8 +20,8 @@ pub(super) struct TmpfsDisk {
 }
 
 impl TmpfsDisk {
-    pub fn new(real: Arc<dyn Disk>, directory: &Path, files: Arc<MemoryFiles>) -> TmpfsDisk {
-        TmpfsDisk { real, directory: directory.to_owned(), files }
+    pub fn new(real_disk: Arc<dyn Disk>, directory: &Path, files: Arc<MemoryFiles>) -> TmpfsDisk {
+        TmpfsDisk { real: real_disk, directory: directory.to_owned(), files }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Files that refuse to grow when the memory is full.
+//! In-memory files that cannot grow once the memory budget is exhausted.
 
 use std::borrow::Cow;
 use std::io;
@@ -10,13 +10,14 @@ use aryavarth::disk::{Access, Disk, DiskFile, MemoryDisk};
 
 use super::MemoryFiles;
 
-/// A file of the store that grows only within the budget. One thread at a time changes its length.
+/// A store file whose growth is limited by the memory budget. Only one thread at a time changes the
+/// file's length.
 #[derive(Debug)]
 pub(crate) struct SizeLimitedFile {
     file: Arc<dyn DiskFile>,
     files: Arc<MemoryFiles>,
-    /// Whether the file is on the heap and must account for its own length. A tmpfs reports the
-    /// usage of its files itself.
+    /// Whether the file is on the heap, in which case it must report its own length to the memory
+    /// budget. This is unnecessary on a tmpfs, which tracks the space used by its files.
     is_on_heap: bool,
 }
 

@@ -1,15 +1,15 @@
-//! Keeps files that take memory within the [budget](crate::memory_budget).
+//! Keeps memory-backed files within the memory [budget](crate::memory_budget).
 //!
-//! Files take memory if they are on a tmpfs, or if a [transient](crate::transient) store has them
-//! on the heap. The kernel cannot reclaim such memory, and it kills the process instead of
-//! reporting a full disk. So this module presents the budget to the store as a small volume: it
-//! reports what is left as free space, and refuses to extend a file beyond that. Compaction, the
-//! reserve and eviction then work as they do on any other volume.
+//! Files are memory-backed if they are on a tmpfs, or if a [transient](crate::transient) store
+//! keeps them on the heap. The kernel cannot reclaim such memory, and it kills the process instead
+//! of reporting a full disk. This module therefore presents the budget to the store as a small
+//! volume: it reports what is left as free space, and refuses to extend a file beyond that.
+//! Compaction, the reserve and eviction then work as they do on any other volume.
 //!
-//! The budget can fall below what the files already use, for example when clients take memory. The
-//! size of that volume then follows in steps, by giving up whatever is free, which makes the store
-//! compact its log. It does not shrink while compaction has borrowed from the reserve, because the
-//! store could otherwise never restore the reserve, and deletes would fail.
+//! The budget can fall below what the files already use, for example when clients need more memory.
+//! The volume then shrinks in steps. Each step takes away its free space, which makes the store
+//! compact its log. The volume does not shrink while compaction has borrowed from the reserve,
+//! because the store could otherwise never restore the reserve, and deletes would fail.
 
 mod disk;
 mod file;
@@ -28,8 +28,7 @@ use self::disk::TmpfsDisk;
 pub(crate) use self::file::SizeLimitedFile;
 use crate::memory_budget::{FileUsage, MemoryMeasurement};
 
-/// A store's reserved space is smaller than the total size of its other files divided by this
-/// number.
+/// A store's reserved space is less than `1 / RESERVE_PART` of the total size of its other files.
 const RESERVE_PART: u64 = 8;
 
 /// Tracks and limits the total size of a store's in-memory files.
@@ -48,7 +47,8 @@ pub(crate) struct MemoryFiles {
 #[derive(Clone, Copy, Debug, Default)]
 struct Limits {
     budget: u64,
-    /// The limit that is enforced. It exceeds the budget until the files have shrunk.
+    /// The limit that is currently enforced. If the files are larger than `budget`, this stays
+    /// above `budget` until they have shrunk.
     enforced: u64,
 }
 
@@ -60,21 +60,22 @@ pub(crate) struct BudgetedStorage {
 }
 
 impl BudgetedStorage {
-    /// Returns the storage for a disk whose files take no memory.
+    /// Creates storage without a memory budget, for a disk whose files are not stored in memory.
     pub fn unlimited(disk: Arc<dyn Disk>) -> BudgetedStorage {
         BudgetedStorage { disk, files: Arc::default() }
     }
 
     /// Returns the storage for a store in `directory`, which is an absolute path that need not
-    /// exist yet. If it is on a tmpfs, the files below it are limited.
-    pub fn in_directory(real: Arc<dyn Disk>, directory: &Path) -> BudgetedStorage {
+    /// exist yet. If the directory is on a tmpfs, the total size of its files is limited by a
+    /// memory budget.
+    pub fn in_directory(real_disk: Arc<dyn Disk>, directory: &Path) -> BudgetedStorage {
         let Some(tmpfs) = Tmpfs::for_path(&directory.join(aryavarth::SEGMENTS)) else {
-            return BudgetedStorage::unlimited(real);
+            return BudgetedStorage::unlimited(real_disk);
         };
         let files = Arc::new(MemoryFiles { tmpfs: Some(tmpfs), ..MemoryFiles::default() });
         files.set_first_budget();
         BudgetedStorage {
-            disk: Arc::new(TmpfsDisk::new(real, directory, Arc::clone(&files))),
+            disk: Arc::new(TmpfsDisk::new(real_disk, directory, Arc::clone(&files))),
             files,
         }
     }
@@ -109,8 +110,9 @@ impl MemoryFiles {
         })
     }
 
-    /// Applies a new [`MemoryBudget::files`](crate::memory_budget::MemoryBudget::files) to a store
-    /// with this `fullness`.
+    /// Sets the size limit for the in-memory files to a new
+    /// [`MemoryBudget::files`](crate::memory_budget::MemoryBudget::files) value. `fullness` is how
+    /// full the store currently is.
     pub fn set_budget(&self, budget: u64, fullness: DiskFullness) {
         let used = self.current().total();
         let mut limits = self.limits.lock();

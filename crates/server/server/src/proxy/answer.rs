@@ -18,8 +18,8 @@ use super::requests::{CallPrecondition, ReceivedRequests, UNBLOCK_MESSAGE, decod
 use super::watch::{self, SavedWatch, SavedWatches};
 use crate::server::Server;
 
-/// Executes requests forwarded by another node on the least busy worker. Returns an empty response
-/// if execution was interrupted.
+/// Takes requests that another node has forwarded, and executes them on the least busy worker.
+/// Returns an empty response if execution was interrupted.
 pub(crate) async fn answer_peer_requests(server: &Arc<Server>, from: NodeId, body: &[u8]) -> Bytes {
     if body == UNBLOCK_MESSAGE {
         for client in server.clients.all() {
@@ -46,7 +46,8 @@ pub(crate) async fn answer_peer_requests(server: &Arc<Server>, from: NodeId, bod
     };
     let run = |state| {
         let (requests, replies) = PeerRequests::new(requests.to_vec());
-        // If there is no worker, dropping the requests reports that they were never read.
+        // If no worker is available, `requests` is dropped, which tells the receiver of the replies
+        // that the requests were never read.
         if let Some(worker) = WorkerHandle::least_busy(server.workers.all()) {
             worker.send(WorkerMessage::PeerRequests {
                 requests,
@@ -105,7 +106,8 @@ async fn run_under(
     Some(response(replies))
 }
 
-/// The state of an incoming forwarded call, including the `WATCH` that it resumes, if any.
+/// The state of a call that another node has forwarded to this one. It includes any `WATCH` state
+/// that an earlier call saved for it.
 pub(crate) struct IncomingPeerCall {
     state: PeerSessionState,
     watch: Option<SavedWatch>,
@@ -114,9 +116,12 @@ pub(crate) struct IncomingPeerCall {
 impl IncomingPeerCall {
     /// Accepts a forwarded call, and takes over the `WATCH` state that an earlier call saved for
     /// it. Returns `None` if that state has been lost.
-    pub fn accept(parked: &SavedWatches, state: PeerSessionState) -> Option<IncomingPeerCall> {
+    pub fn accept(
+        saved_watches: &SavedWatches,
+        state: PeerSessionState,
+    ) -> Option<IncomingPeerCall> {
         let watch = match state.resumed_watch {
-            Some(number) => Some(parked.take(number)?),
+            Some(number) => Some(saved_watches.take(number)?),
             None => None,
         };
         Some(IncomingPeerCall { state, watch })

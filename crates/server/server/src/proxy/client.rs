@@ -88,7 +88,8 @@ async fn forward_within(
             match answer {
                 ForwardOutcome::Replies(replies) => match last_reply(&replies, forwarded.skipped) {
                     Some(reply) => return with_abort_reason(reply, &replies, forwarded.skipped),
-                    // The leader was stopped in the middle of a transaction.
+                    // The final reply is missing, which means that the leader was stopped in the
+                    // middle of a transaction.
                     None if forwarded.harm == RetrySafety::Twice => return UNANSWERED.to_vec(),
                     None => {}
                 },
@@ -107,11 +108,11 @@ async fn forward_within(
     b"-CLUSTERDOWN No leader of the key's shard answers\r\n".to_vec()
 }
 
-/// Completes a short time after another node has replaced `leader`. This detects a frozen leader,
-/// whose connections stay open.
+/// Waits until shortly after another node has replaced `leader`. A frozen leader keeps its
+/// connections open, so its failure has to be detected this way.
 async fn await_successor(member: &Member, shard: ShardId, leader: NodeId) {
-    // Remember the leader that this node currently knows, because it may not have learned of
-    // `leader`'s election yet.
+    // This node may not have learned of `leader`'s election yet. Remember the leader that it
+    // currently knows, so that a predecessor of `leader` is not mistaken for a successor.
     let earlier = member.leader_of(shard);
     let mut unreplaced = Instant::now();
     while unreplaced.elapsed() < member.timing().scale(FORMER_LEADER_TIMEOUT) {

@@ -1,6 +1,6 @@
-//! Memory accounting for replies forwarded between nodes. A reply counts as client memory on both
-//! nodes, so that other clients are evicted or have their reply size limited before a node runs out
-//! of memory.
+//! Memory accounting for replies forwarded between nodes. Such a reply counts as client memory on
+//! both the sending and the receiving node. Each node can therefore evict other clients, or limit
+//! the size of their replies, before it runs out of memory.
 
 use std::sync::Arc;
 

@@ -63,7 +63,8 @@ impl PeerBroadcaster {
         let mut queues = self.queues.lock();
         let queue = queues.get_mut(&node)?;
         if queue.waiting.is_empty() {
-            // A node that comes back begins with an empty queue.
+            // Remove the drained queue. A new, empty one is created if there are later messages for
+            // this node.
             queues.remove(&node);
             return None;
         }

@@ -49,7 +49,8 @@ const LINKS_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct ReplicatedServerState {
     pub leadership: Arc<Leadership>,
     pub to_leader: LeaderLink,
-    /// Counts the open links from followers, each of which holds a clone of this `Arc`.
+    /// Each open link from a follower holds a clone of this `Arc`, so the reference count tracks
+    /// the number of links.
     links: Arc<()>,
 }
 
@@ -58,7 +59,8 @@ pub(crate) struct Leadership {
     shards: Arc<LocalShards>,
     views: Arc<ViewPublisher>,
     timing: Timing,
-    /// The term of the last lease that was seen, and when it was seen on the monotonic clock.
+    /// The term of the most recently observed leader lease, and the monotonic time at which that
+    /// lease was observed.
     last_lease: Mutex<Option<(Term, Duration)>>,
 }
 

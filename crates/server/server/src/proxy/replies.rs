@@ -2,20 +2,25 @@
 
 use aryavarth_resp::{EXEC_ABORT_PREFIX, ErrorReason};
 
-/// Returns the reply that follows the first `skipped` lines, or a single error that rejects all the
-/// requests. Returns `None` if there are fewer replies than requests.
-pub(super) fn last_reply(replies: &[u8], skipped: usize) -> Option<&[u8]> {
+/// Returns the reply that follows the first `skipped_reply_count` lines. If the node rejected all
+/// the requests with a single error, returns that error instead. Otherwise, returns `None` if there
+/// are fewer replies than requests.
+pub(super) fn last_reply(replies: &[u8], skipped_reply_count: usize) -> Option<&[u8]> {
     if replies.starts_with(b"-") && skip_line(replies).is_some_and(<[u8]>::is_empty) {
         return Some(replies);
     }
-    let rest = (0..skipped).try_fold(replies, |rest, _| skip_line(rest))?;
+    let rest = (0..skipped_reply_count).try_fold(replies, |rest, _| skip_line(rest))?;
     (!rest.is_empty()).then_some(rest)
 }
 
-/// Returns the reply to send to the client. If the leader rejected a queued command, its error is
-/// included in the reply to `EXEC`, because the client has not seen it.
-pub(super) fn with_abort_reason(reply: &[u8], replies: &[u8], skipped: usize) -> Vec<u8> {
-    let mut lines = replies.split_inclusive(|byte| *byte == b'\n').take(skipped);
+/// Returns the reply to send to the client. If the leader rejected a queued command, the client has
+/// not seen that error yet, so it is included in the reply to `EXEC`.
+pub(super) fn with_abort_reason(
+    reply: &[u8],
+    replies: &[u8],
+    skipped_reply_count: usize,
+) -> Vec<u8> {
+    let mut lines = replies.split_inclusive(|byte| *byte == b'\n').take(skipped_reply_count);
     match lines.find_map(|line| line.strip_prefix(b"-")) {
         Some(error) if ErrorReason::from_reply(reply) == Some(ErrorReason::QueueingFailed) => {
             [b"-", EXEC_ABORT_PREFIX.as_bytes(), error].concat()

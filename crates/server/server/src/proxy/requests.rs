@@ -9,8 +9,8 @@ use super::keyspace::shards::ShardWithSlots;
 const HAS_USER: u8 = 1;
 const HAS_DATABASE: u8 = 2;
 const HAS_CONDITION: u8 = 4;
-/// The message sent by [`unblock_forwarded_commands`]: a protocol version and a dedicated flag,
-/// with no requests.
+/// The message sent by [`unblock_forwarded_commands`]. It contains no requests, only a protocol
+/// version and a flag that is reserved for this purpose.
 pub(super) const UNBLOCK_MESSAGE: &[u8] = &[2, 8];
 
 /// Whether it would be harmful to execute a request twice.
@@ -83,20 +83,21 @@ pub(crate) struct ForwardedRequests {
     /// The client's user name, or `None` for this node's internal requests.
     user: Option<Box<[u8]>>,
     pub(super) harm: RetrySafety,
-    /// Number of reply lines to skip to reach the reply that the sender receives.
+    /// The number of leading reply lines to discard. The reply that follows them is returned to the
+    /// sender.
     pub(super) skipped: usize,
     condition: Option<CallPrecondition>,
 }
 
 impl ForwardedRequests {
     /// Creates an internal request from this node, which runs with full permissions.
-    pub fn from_node(database: Database, harm: RetrySafety, requests: Vec<u8>) -> Self {
+    pub fn from_node(database: Database, retry_safety: RetrySafety, requests: Vec<u8>) -> Self {
         ForwardedRequests {
             requests,
             protocol: Protocol::Two,
             database,
             user: None,
-            harm,
+            harm: retry_safety,
             skipped: 0,
             condition: None,
         }
@@ -141,7 +142,8 @@ impl ForwardedRequests {
         self
     }
 
-    /// Puts `MULTI` and the commands of a transaction before the request, which is `EXEC`.
+    /// Prepends `MULTI` and a transaction's queued commands to this request, which must be the
+    /// transaction's `EXEC`.
     pub fn with_queued_commands(
         self,
         commands: impl IntoIterator<Item = impl AsRef<[u8]>>,

@@ -29,7 +29,7 @@ pub(crate) struct ReplicationPosition {
     pub offset: u64,
     /// The database that the stream has selected at this offset.
     pub database: u64,
-    /// Whether the source has had a search index.
+    /// Whether the replication source has had a search index at any point.
     pub has_search: bool,
     pub fit: OffsetAccuracy,
 }
@@ -38,8 +38,8 @@ pub(crate) struct ReplicationPosition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum OffsetAccuracy {
     Exact,
-    /// The dataset also contains part of a change that spans several batches and is safe to repeat,
-    /// such as `FLUSHALL`.
+    /// The dataset matches the offset, but also contains part of the next change. That change spans
+    /// several batches and is safe to repeat, as with `FLUSHALL`.
     Begun,
     /// The dataset has diverged from the source, and only a full snapshot can resynchronize it.
     Diverged,
@@ -71,10 +71,10 @@ impl ReplicationPosition {
         ReplicationPosition::new(&"0".repeat(40), 0).with_max_accuracy(OffsetAccuracy::Emptied)
     }
 
-    /// Returns this position with its accuracy lowered to `fit`, unless the accuracy is already
-    /// worse.
-    pub fn with_max_accuracy(self, fit: OffsetAccuracy) -> ReplicationPosition {
-        ReplicationPosition { fit: self.fit.max(fit), ..self }
+    /// Returns this position with its accuracy lowered to `accuracy`, unless the accuracy is
+    /// already worse.
+    pub fn with_max_accuracy(self, accuracy: OffsetAccuracy) -> ReplicationPosition {
+        ReplicationPosition { fit: self.fit.max(accuracy), ..self }
     }
 
     /// Reads the persisted replication position, if there is one.
@@ -93,8 +93,8 @@ impl ReplicationPosition {
         ChangeStream::exists_in(store) && has_key().unwrap_or(false)
     }
 
-    /// Adds the position record to a batch. The [bookkeeping keyspace](Data::open_bookkeeping_keyspace) must
-    /// already exist.
+    /// Adds the position record to a batch. The [bookkeeping
+    /// keyspace](Data::open_bookkeeping_keyspace) must already exist.
     pub fn add_to_batch(&self, batch: &mut WriteBatch) {
         batch.in_keyspace(CHANGES.number).set(KEY, self.text());
     }
@@ -106,8 +106,9 @@ impl ReplicationPosition {
         batch
     }
 
-    /// Deletes the position record before clients may write. This is necessary because `SWAPDB` and
-    /// expiry change the data without a write that would invalidate the record.
+    /// Deletes the stored replication position. Call this before clients are allowed to write. An
+    /// ordinary write would invalidate the position, but `SWAPDB` and key expiry change the data
+    /// without making such a write.
     ///
     /// # Errors
     /// Fails if the store is not accepting writes.

@@ -88,7 +88,7 @@ pub(crate) trait CommandSink {
 /// server.
 struct ThisServer {
     connection: LoopbackConnection,
-    /// The offsets of the batches whose replies were not read yet.
+    /// For each batch whose replies have not been read yet, the offsets of its commands.
     sent: VecDeque<Vec<u64>>,
 }
 
@@ -147,7 +147,8 @@ impl<'d> CommandApplier<'d> {
         self.offsets.push(offset);
     }
 
-    /// Lets `read` append encoded commands to the batch. `read` must return how many it appended.
+    /// Calls `read` to append encoded commands to the batch. `read` must return the number of
+    /// commands that it appended.
     ///
     /// # Errors
     /// Returns the error from `read`, which must append nothing when it fails.
@@ -174,18 +175,18 @@ impl<'d> CommandApplier<'d> {
         self.batch.len() >= BATCH
     }
 
-    /// Sends the batch and reads replies until at most `in_flight` batches are outstanding. Returns
-    /// the commands that were rejected.
+    /// Sends the batch and reads replies until at most `max_in_flight` batches are outstanding.
+    /// Returns the commands that were rejected.
     ///
     /// # Errors
     /// Fails if it is unknown which commands were applied.
-    pub fn flush(&mut self, in_flight: usize) -> io::Result<Vec<RejectedCommand>> {
+    pub fn flush(&mut self, max_in_flight: usize) -> io::Result<Vec<RejectedCommand>> {
         if !self.batch.is_empty() {
             let sent = self.destination.send(&self.batch, std::mem::take(&mut self.offsets));
             self.batch.clear();
             sent?;
         }
-        self.destination.refusals(in_flight)
+        self.destination.refusals(max_in_flight)
     }
 }
 
@@ -297,7 +298,7 @@ mod tests {
     /// reader's length limit.
     fn commands_of(object: &Object) -> Vec<Vec<Vec<u8>>> {
         let payload = rdb::encode_lossless(object);
-        // A payload ends with a version and a checksum.
+        // Strip the version and the checksum from the end of the `DUMP` payload.
         let (kind, value) = payload[..payload.len() - 10].split_at(1);
         let deadline = DEADLINE.to_le_bytes();
         let file =

@@ -38,7 +38,7 @@ pub(super) const LEGACY_SEEN_FILE: &str = "redis-files-seen";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fate {
     Served,
-    /// The Redis files replace the store, which is moved to another folder.
+    /// The store is moved to another folder, and the Redis data files are loaded in its place.
     Kept,
     /// The Redis files replace the store, which is deleted because it has no unique data or because
     /// `keep-replaced-data` is `no`.
@@ -134,9 +134,9 @@ fn judge(config: &Config, sources: &ConfigSources, role: Role, folder: &Path) ->
     }
 }
 
-/// Rejects an RDB file that appeared after the server had renamed its own as outdated. Many
-/// container entrypoint scripts download a backup whenever the RDB file is missing, so the operator
-/// may not have intended to replace the data.
+/// Rejects an RDB file that appeared after the server had renamed its own RDB file to mark it as
+/// outdated. Many container entrypoint scripts download a backup whenever the RDB file is missing,
+/// so the operator may not have intended to replace the data.
 fn check_last_save(config: &Config, changed: &[PathBuf]) -> Result<(), String> {
     let dump = dump_path(config);
     let outdated = outdated_rdb_path(config);
@@ -195,16 +195,16 @@ fn refusal(files: RedisFilesState, role: Role, names: &str, folder: &Path) -> St
     )
 }
 
-/// Adds to `known` the files that were merely renamed, or that a client downloaded from the
-/// previous server process.
+/// Updates `known` to include files that only appear to be new. These are known files that have
+/// been renamed, and a snapshot that a client downloaded from the previous server process.
 fn recognise(config: &Config, known: &mut KnownFiles) -> io::Result<()> {
     for file in files_with_data(config) {
         if known.provenance(&file).is_none() {
             known.detect_rename(&file);
         }
     }
-    // Check whether the RDB file was renamed as outdated, because the volume may have been too full
-    // to record the rename.
+    // Check whether the RDB file was renamed to mark it as outdated. The list of known files may
+    // not reflect the rename, because the volume may have been too full to update the list.
     known.detect_rename(&outdated_rdb_path(config));
     known.record_recent_download(&dump_path(config))
 }
@@ -234,7 +234,8 @@ struct Inspection<'a> {
     role: Role,
     folder: &'a Path,
     known: KnownFiles,
-    /// The fingerprint of the file that contained all data at the last shutdown.
+    /// The fingerprint of the Redis data file that held a complete copy of the store's data at the
+    /// last shutdown, if there was one.
     saved: Option<String>,
     /// The store's properties, cached because reading them takes as long as a full startup.
     facts: Option<Option<StoreProperties>>,
@@ -266,7 +267,7 @@ impl Inspection<'_> {
             DataFileChoice::AppendOnly if self.known.file_names().last() == Some(&names) => {
                 Some(append_only.manifest().to_owned())
             }
-            // Without `appendonly`, the previous server left its data in the RDB file.
+            // If the previous server ran without `appendonly`, it left its data in the RDB file.
             DataFileChoice::Rdb | DataFileChoice::AppendOnly => {
                 (self.known.has_entry_for_path(&dump) && !all.contains(&dump)).then_some(dump)
             }
@@ -278,7 +279,8 @@ impl Inspection<'_> {
                 vec![removed],
             ));
         }
-        // After a crash, the manifest is marked as outdated, and a load would read nothing.
+        // Check whether the changed files would actually be loaded. After a crash, the append-only
+        // manifest is marked as outdated, so a load that uses it would read nothing.
         let loaded = self.files_to_load();
         let is_loaded = changed.iter().any(|file| loaded.contains(file));
         let is_harmless = state <= RedisFilesState::Rewritten && self.role == Role::Node
@@ -299,8 +301,9 @@ impl Inspection<'_> {
                 return Ok(RedisFilesState::Unchanged);
             }
             Some(_) if !self.known.is_rewritten(file) => return Ok(RedisFilesState::Unchanged),
-            // A file that was copied in again only overrides later writes if the server is run as a
-            // Redis replacement. Other operators would not expect that.
+            // The file has been copied into the directory again, with the same content. It
+            // overrides the store's later writes only if the server runs as a drop-in replacement
+            // for Redis, because operators would not expect that in other setups.
             Some(_) if choice == DataFileChoice::Open && self.role == Role::Single => {
                 return Ok(RedisFilesState::Unclear);
             }
@@ -316,7 +319,8 @@ impl Inspection<'_> {
         else {
             return Ok(RedisFilesState::OfRedis);
         };
-        // Older builds, which left `LEGACY_SEEN_FILE`, wrote no store ID into their RDB files.
+        // Older builds wrote no store ID into their RDB files. A file without an ID is assumed to
+        // be from this store if `LEGACY_SEEN_FILE` exists, because those builds created that file.
         let is_same = |facts: &StoreProperties| store.map_or(seen.is_some(), |id| id == facts.id);
         Ok(match self.facts()?.filter(is_same) {
             None => RedisFilesState::OfAnotherStore,
@@ -337,13 +341,13 @@ impl Inspection<'_> {
         })
     }
 
-    /// Decides whether to keep or delete a store that has unique data and is about to be replaced
-    /// by the Redis files.
+    /// Decides whether to keep or delete a store that is about to be replaced by the Redis files
+    /// but holds data that they lack.
     fn fate_of_replaced(&self, state: RedisFilesState) -> io::Result<Fate> {
         let config = self.config;
         let files = self.files_to_load();
-        // Keep the store if a file was only rewritten with the same content, which may be an
-        // accident such as `touch`.
+        // Keep the store if a file was only rewritten with the same content. That can happen by
+        // accident, for example if someone runs `touch` on the file.
         if config.keep_replaced_data == Switch::No && state != RedisFilesState::Rewritten {
             check_readable(config, &files).map_err(io::Error::other)?;
             return Ok(Fate::Discarded);

@@ -40,8 +40,8 @@ pub(crate) struct Dump {
 /// The source from which a dump reads its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DumpSource {
-    /// A snapshot, which is free to create but is invalidated if it lives too long or too much is
-    /// written concurrently.
+    /// A snapshot, which costs nothing to create. It is invalidated if it is kept for too long, or
+    /// if too much is written while it exists.
     Snapshot,
     /// A [copy of the store](super::store_copy), which is not subject to a snapshot's time and size
     /// limits.
@@ -89,8 +89,9 @@ impl Dump {
             if server.loading.is_active() {
                 return Err(LOADING);
             }
-            // Call `observe` before reading the catalog. It may enable the replication feed, and
-            // any library change that the dump misses must reach that feed.
+            // Call `observe` before reading the catalog, because `observe` may enable the
+            // replication feed. This order ensures that a function library change that is missing
+            // from the dump reaches the feed.
             let observed = observe();
             let keyspace =
                 |database| (database, server.data.databases().keyspace(database).clone());
@@ -108,8 +109,9 @@ impl Dump {
         take().map_err(|error| io::Error::other(error.to_string()))
     }
 
-    /// Like [`begin`](Dump::begin), but with a choice of basis. With [`DumpSource::Copy`], writes
-    /// are also blocked while the store's files are hard-linked.
+    /// Like [`begin`](Dump::begin), but `basis` selects whether the dump reads from a snapshot or
+    /// from a copy of the store. With [`DumpSource::Copy`], writes are also blocked while the
+    /// store's files are hard-linked.
     pub fn begin_with_source<T>(
         server: &Server,
         queue_ids: QueueIds,
@@ -191,7 +193,7 @@ impl Dump {
         for (database, keyspace) in &self.databases {
             for (number, key) in self.keys(keyspace, ALL_SLOTS).enumerate() {
                 // Omit empty databases, because the server that loads the file may be configured
-                // with fewer.
+                // with fewer databases.
                 if number == 0 {
                     writer.begin_database(
                         database.0.into(),

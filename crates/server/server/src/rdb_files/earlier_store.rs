@@ -47,8 +47,9 @@ fn kept_stores(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(folders)
 }
 
-/// Checks that another store may be preserved, and that a load of at least `needed` bytes fits
-/// alongside the current one. The error message lists the operator's options.
+/// Checks that the limit on the number of preserved stores has not been reached, and that the
+/// volume has room to load at least `needed` bytes while keeping the current store. The error
+/// message lists the operator's options.
 pub(super) fn check_disk_space(directory: &Path, store: &Path, needed: u64) -> io::Result<()> {
     let kept = kept_stores(directory)?;
     let free = space::free_space(directory);

@@ -30,8 +30,8 @@ const EXPLANATION: &str = "A server is loading the data of a Redis from this dir
 pub(crate) enum DataFileChoice {
     Rdb,
     AppendOnly,
-    /// No preference: `appendonly` is unset, and the server was not invoked as Redis, where it
-    /// would default to `no`.
+    /// Neither kind of file is preferred, because `appendonly` is unset. This does not apply if the
+    /// server was invoked as Redis, because `appendonly` then defaults to `no`.
     Open,
 }
 
@@ -45,7 +45,8 @@ impl DataFileChoice {
     }
 }
 
-/// The Redis data files to load, in order, together with the load marker.
+/// The Redis data files to load, in order, together with the marker file that indicates an
+/// unfinished load.
 pub(crate) struct RedisFilesToLoad {
     pub files: Vec<PathBuf>,
     pub mark: LoadMarker,
@@ -75,9 +76,9 @@ impl LoadMarker {
         LoadMarker::lock(path, options.map_err(failed)?)
     }
 
-    /// Locks the marker file left by an interrupted load, or returns `None` if there is none.
-    /// `None` is also returned if another server has just completed the load, so that its store is
-    /// not deleted.
+    /// Locks the marker file left by an interrupted load, or returns `None` if there is no marker.
+    /// Also returns `None` if another server has just completed the load, because the caller would
+    /// otherwise delete that server's store.
     pub(super) fn lock_existing(path: &Path) -> Result<Option<LoadMarker>, LoadError> {
         let failed = |source| LoadError::Io { path: path.to_owned(), source };
         let mark = match File::options().read(true).write(true).open(path) {
@@ -119,8 +120,8 @@ impl LoadMarker {
         let directory = path.parent().unwrap_or(path);
         remove_store(directory)?;
         let failed = |source| LoadError::Io { path: path.to_owned(), source };
-        // Remove the marker before moving the old store back, because a server that finds the
-        // marker at startup deletes the store.
+        // Remove the marker of the unfinished load before moving the old store back, because a
+        // server that finds the marker at startup deletes the store.
         self.clear().map_err(failed)?;
         earlier_store::restore_previous_store(directory).map_err(failed)
     }
@@ -220,7 +221,8 @@ fn append_only(config: &Config, directory: &Path) -> Result<Vec<PathBuf>, LoadEr
         Ok(text) => {
             let names = manifest_file_names(&text);
             let names = names.ok_or_else(|| LoadError::Manifest { path: manifest.clone() })?;
-            // A server that never wrote anything has empty files.
+            // Ignore the files if they are all empty, as they are if the server never wrote
+            // anything.
             let files: Vec<PathBuf> = names.iter().map(|name| folder.join(name)).collect();
             let is_empty = |path: &PathBuf| fs::metadata(path).is_ok_and(|file| file.len() == 0);
             Ok(if files.iter().all(is_empty) { Vec::new() } else { files })

@@ -20,17 +20,17 @@ pub(super) fn create_index_command(index: &IndexEntry) -> Result<Command, String
 /// Detects the flushes that drop search indexes. In Redis, flushing any database drops all indexes
 /// without an explicit command in the stream.
 pub(crate) struct IndexFlushDetector {
-    /// Whether the source has ever had a search index. A source without search stores index
-    /// definitions as libraries, which survive a flush.
+    /// Whether the replication source has ever had a search index. A source that does not support
+    /// search stores index definitions as function libraries, which survive a flush.
     pub has_search: bool,
 }
 
 impl IndexFlushDetector {
     /// If a command or transaction drops all indexes, returns the names of those that it creates
     /// afterwards. Otherwise returns `None`.
-    pub fn detect_flush(&mut self, packed: &[u8]) -> Option<Vec<Vec<u8>>> {
+    pub fn detect_flush(&mut self, encoded_commands: &[u8]) -> Option<Vec<Vec<u8>>> {
         let mut created: Option<Vec<Vec<u8>>> = None;
-        EncodedCommands::for_each_command(packed, |words, _| {
+        EncodedCommands::for_each_command(encoded_commands, |words, _| {
             if words.matches_keyword(0, "FT._CREATEIFNX") {
                 self.has_search = true;
                 created.iter_mut().for_each(|names| names.extend(words.get(1).map(Vec::from)));
@@ -44,7 +44,8 @@ impl IndexFlushDetector {
     }
 }
 
-/// Drops all indexes except `kept`, completing a flush detected by [`IndexFlushDetector`].
+/// Drops all search indexes except those named in `kept`. This is called after
+/// [`IndexFlushDetector`] has detected that the data was flushed.
 pub(crate) fn drop_indexes_except(server: &Server, kept: &[Vec<u8>]) -> Result<(), CommandError> {
     server.catalog.apply_change(&server.data, &server.primary, |catalog| {
         catalog.indexes.retain(|name, _| kept.contains(name));

@@ -1,5 +1,6 @@
-//! Lets servers with different data file names take turns using one directory. As in Redis, each
-//! has its own data, so a store is parked in a waiting folder while another server runs.
+//! Lets servers with different data file names use the same directory, one at a time. As in Redis,
+//! each server has its own data. While one server runs, the stores of the others are moved aside
+//! into waiting folders.
 //!
 //! ```text
 //!  segments ─ a server with other names starts ─▶ segments-waiting-N ─ its own server starts ─▶ segments
@@ -47,9 +48,11 @@ fn has_same_names(config: &Config, known: &KnownFiles) -> bool {
     })
 }
 
-/// Returns whether any file that Redis would load under `config` is a renamed file of this store.
+/// Returns whether any of the files that Redis would load under `config` belongs to this store and
+/// has merely been renamed.
 fn has_renamed_file(config: &Config, sources: &ConfigSources, known: &mut KnownFiles) -> bool {
-    // Fall back to all files with data, because the manifest is marked as outdated after a crash.
+    // If the files to load cannot be determined, consider all files that contain data. This can
+    // happen after a crash, when the manifest is marked as outdated.
     let files = files_to_load(config, sources, &config.dir);
     let files = files.unwrap_or_else(|_| files_with_data(config));
     let is_own = |file: &PathBuf| {
@@ -62,8 +65,8 @@ fn has_renamed_file(config: &Config, sources: &ConfigSources, known: &mut KnownF
 /// recently used store.
 ///
 /// # Errors
-/// Fails if no store matches but the operator may merely have changed a file name, and so would not
-/// expect the server to start empty.
+/// Fails if no store matches and the cause may simply be a changed file name. In that case, the
+/// operator would not expect the server to start empty.
 pub(super) fn find_matching_store(
     config: &Config,
     sources: &ConfigSources,
@@ -72,7 +75,8 @@ pub(super) fn find_matching_store(
     let read = |folder: &Path| KnownFiles::read_from_folder(&config.dir, folder.to_owned());
     let last = present.map(|it| read(it).map(|known| (it.to_owned(), known))).transpose()?;
     let mut stores: Vec<_> = last.into_iter().chain(waiting(&config.dir)).collect();
-    // Match by name before content, because different servers' files may be identical.
+    // Match the Redis files by name first, and only then by content, because the files of different
+    // servers may have identical content.
     let own = stores.iter().position(|(_, known)| has_same_names(config, known)).or_else(|| {
         stores.iter_mut().position(|(_, known)| has_renamed_file(config, sources, known))
     });
@@ -84,8 +88,8 @@ pub(super) fn find_matching_store(
     };
     let is_new_server = DataFileChoice::from_config(config, sources) != DataFileChoice::Open
         || dump_path(config).exists();
-    // A new cluster node must not displace an existing store, because it would never release the
-    // directory again.
+    // Do not move an existing store aside for a new cluster node, because a cluster node would
+    // never hand the directory back to that store's server.
     let is_meant = own.is_some() || is_new_server && config.cluster == Switch::No;
     if is_meant && can_move_store(present) {
         return Ok(own);
@@ -132,7 +136,8 @@ pub(super) fn is_rdb_used_by_other_server(config: &Config) -> bool {
     waiting(&config.dir).any(|(_, known)| known.has_entry_for_path(&dump_path(config)))
 }
 
-/// Moves the active store, `present`, aside, and makes this server's store, `own`, the active one.
+/// Moves the currently active store (`present`) out of the way and activates this server's store
+/// (`own`) in its place.
 pub(super) fn swap_stores(
     directory: &Path,
     present: Option<&Path>,

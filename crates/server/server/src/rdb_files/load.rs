@@ -60,15 +60,16 @@ pub enum LoadError {
     Io { path: PathBuf, source: io::Error },
 }
 
-/// The options offered after a load error. The server never starts empty next to old data unless
-/// the operator chooses to.
+/// The advice shown to the operator after a load error. If old data is present, the server never
+/// starts with an empty dataset unless the operator explicitly chooses that.
 const WAYS_OUT: &str = "to load what can be read, start once with the variable ARYAVARTH_SKIP_UNREADABLE=yes; to start \
                         without this file, move it to another directory";
 /// Maximum number of skipped items that are logged individually.
 const MOST_REPORTED: u64 = 100;
 
-/// Returns advice for an RDB error. After most errors the remaining keys cannot be counted, so
-/// skipping the rest of the file is not offered.
+/// Returns advice on how the user can recover from an RDB error. For most errors, the advice does
+/// not suggest skipping the rest of the file, because the number of keys that would be lost is
+/// unknown.
 fn ways_out(error: &RdbError) -> &'static str {
     match error {
         RdbError::Checksum { .. } => WAYS_OUT,
@@ -106,7 +107,8 @@ pub(crate) fn load(server: &Arc<Server>, found: &RedisFilesToLoad) -> Result<(),
     let config = server.config.snapshot();
     let sequence = server.data.last_sequence();
     super::divergence::record_known_files(&config, server.config.sources(), &found.files);
-    // If the origin cannot be recorded, the next load preserves the store, which is always safe.
+    // Record which files the store was loaded from. Errors can be ignored, because without this
+    // record the next load preserves the store, which is always safe.
     let _ = own_files::update_known_files(&config, |known| {
         known.set_origin(content.map(|digest| StoreOrigin { digest, sequence: sequence.0 }));
         Ok(())
@@ -199,7 +201,8 @@ fn wrong(path: &Path, source: io::Error) -> LoadError {
     LoadError::Io { path: path.to_owned(), source }
 }
 
-/// Appends to `reason` the number of further items in the RDB file that cannot be loaded either.
+/// Counts how many of the remaining items in the RDB file also cannot be loaded, and appends that
+/// count to `reason`.
 fn with_others(reason: String, mut reader: RdbReader<impl BufRead>) -> String {
     let items = std::iter::from_fn(|| reader.read_item().ok().flatten());
     match items.map(rdb_item_to_commands).filter(Result::is_err).count() {

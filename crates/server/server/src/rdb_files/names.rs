@@ -17,7 +17,8 @@ use super::{divergence, earlier_store, instances, own_files, store_copy};
 
 /// The only folder of `dir` in which a client may create copies of the store.
 const BACKUPS: &str = "backups";
-/// The file that identifies a cluster node's directory. Several nodes may share a machine.
+/// The file that identifies a directory as belonging to a cluster node. One machine may hold the
+/// directories of several nodes.
 pub(super) const NODE_FILE: &str = "cluster.toml";
 
 /// The names in `dir` that belong to the store, the node or the server.
@@ -90,7 +91,8 @@ pub(crate) fn resolve_copy_target(
         let backups = backups.display();
         Err(CommandError::new(format!("ERR {why}: choose a directory below {backups}")))
     };
-    // Compare prefixes rather than whole paths, to also protect the temporary files next to them.
+    // Reject any target that starts with the path of a configured file, rather than just the exact
+    // path. This also protects the temporary files that are named after it.
     let is_taken = |path: PathBuf| {
         target.as_os_str().as_encoded_bytes().starts_with(path.as_os_str().as_encoded_bytes())
     };

@@ -1,17 +1,17 @@
 //! Handles a stale RDB file that a save should have replaced.
 //!
 //! Backup scripts copy `dump.rdb`, and Redis loads it, without checking whether the last save
-//! succeeded. A file that is missing writes is therefore renamed when a save fails. It is also
-//! renamed before the save at shutdown, because a service manager may kill the process during that
-//! save.
+//! succeeded. When a save fails and the file lacks recent writes, the file is therefore renamed. It
+//! is also renamed before the save at shutdown, because a service manager may kill the process
+//! during that save.
 //!
 //! ```text
 //!  dump.rdb ─ a save fails ─▶ dump.rdb.outdated ─ a save succeeds ─▶ removed, or in `redis-originals/`
 //! ```
 //!
-//! A rename needs no free space, and the name is the only state. The next startup therefore knows
-//! that the server moved the file, even if the volume was too full to update the list of known
-//! files.
+//! A rename needs no free space, and the new name alone records that the file is outdated. The next
+//! startup therefore knows that the server moved the file, even if the volume was too full to
+//! update the list of known files.
 //!
 //! The caller must have begun a save, so that no other thread replaces the file concurrently. A
 //! transient store never uses this module, because its RDB file is the only data that it keeps.
@@ -47,7 +47,7 @@ pub(super) fn is_placeholder(file: &Path) -> bool {
     read.is_ok() && start == PLACEHOLDER.as_bytes()
 }
 
-/// Returns the path that the RDB file has once it is outdated.
+/// Returns the path to which the RDB file is renamed when it becomes outdated.
 pub(super) fn outdated_rdb_path(config: &Config) -> PathBuf {
     outdated_file_path(&dump_path(config))
 }
@@ -77,9 +77,9 @@ impl<'c> PreviousRdbFile<'c> {
             return Ok(());
         }
         self.remove_outdated()?;
-        // The file may be an older backup of this store that an operator put here. Preserve it
-        // before renaming, because a `.outdated` file is assumed to be the last save and is
-        // eventually deleted.
+        // The file may be an older backup of this store that an operator put here. Keep a copy of
+        // it before the rename. A file with the `.outdated` suffix is assumed to be this server's
+        // last save, and is eventually deleted.
         if self.is_removable(&self.in_place) && self.is_backup_of_operator() {
             own_files::back_up_original_files(self.config, std::slice::from_ref(&self.in_place))?;
         }
@@ -132,16 +132,16 @@ impl<'c> PreviousRdbFile<'c> {
         self.config.keep_replaced_data == Switch::Yes
     }
 
-    /// Returns whether `file` may be deleted because it is empty, was saved from this store, or
-    /// `keep-replaced-data` is `no`.
+    /// Returns whether `file` may be deleted. That is the case if the file is empty, if it was
+    /// saved from this store, or if `keep-replaced-data` is `no`.
     fn is_removable(&self, file: &Path) -> bool {
         !self.keeps_replaced_data()
             || !has_data(file)
             || RdbOriginHeader::from_file(file).store == Some(self.store_id)
     }
 
-    /// Returns whether the file named by `dbfilename` must be preserved because it is not this
-    /// store's last save.
+    /// Returns whether the file named by `dbfilename` must be preserved. If it is not the file that
+    /// this store saved last, it may be an operator's backup.
     fn is_backup_of_operator(&self) -> bool {
         let is_last_save = |known: KnownFiles| known.may_overwrite(&self.in_place);
         self.keeps_replaced_data()
@@ -149,8 +149,8 @@ impl<'c> PreviousRdbFile<'c> {
             && !KnownFiles::read(&self.config.dir).is_ok_and(is_last_save)
     }
 
-    /// Records that the file is gone, because the next startup would otherwise assume that the
-    /// operator deleted it.
+    /// Removes the missing RDB file from the list of known files. Otherwise, the next startup would
+    /// assume that the operator had deleted it.
     fn forget_missing(&self) {
         let noted = own_files::update_known_files(self.config, |known| {
             known.remove_missing_files();

@@ -32,8 +32,8 @@ use super::{divergence, instances};
 pub(super) const ORIGINALS: &str = "redis-originals";
 const HANDOVER_TEXT: &str = "Aryavarth has left all data in the files for Redis. If they are changed or removed, \
                              the next start of Aryavarth loads what is there, and keeps its store in another folder.\n";
-/// Serializes updates to the list of known files, which saves, rewrites and transfers make from
-/// different threads.
+/// Serializes updates to the list of known files. RDB saves, append-only file rewrites and snapshot
+/// transfers all update that list, each from its own thread.
 static LIST_LOCK: Mutex<()> = Mutex::new(());
 
 /// Returns whether an RDB or append-only file contains data that was not written by Aryavarth.
@@ -79,14 +79,18 @@ pub(super) fn update_known_files(
 }
 
 /// Renames a complete, synced RDB file written by this store to `target`.
-pub(super) fn install_rdb_file(config: &Config, written: &Path, target: &Path) -> io::Result<()> {
+pub(super) fn install_rdb_file(
+    config: &Config,
+    written_file: &Path,
+    target: &Path,
+) -> io::Result<()> {
     update_known_files(config, |known| {
         known.record_if_downloaded(target)?;
         let is_foreign = target.is_file() && has_data(target) && !known.may_overwrite(target);
         if is_foreign && config.keep_replaced_data == Switch::Yes {
             back_up_original_files(config, &[target.to_owned()])?;
         }
-        known.rename(written, target)
+        known.rename(written_file, target)
     })
 }
 
@@ -113,23 +117,23 @@ pub(super) fn write_saved_marker(config: &Config, file: &Path) -> io::Result<()>
     write_atomically(&config.dir.join(HANDOVER_MARKER), &format!("{HANDOVER_TEXT}{saved}\n"))
 }
 
-/// Returns the fingerprint of the file that held all data at the last shutdown. The record is
-/// ignored unless the store in `folder` wrote it, because an operator may have restored a different
-/// store since.
+/// Reads the handover marker, which holds the fingerprint of the file that contained all the data
+/// at the last shutdown. The marker is ignored unless the store in `store_folder` wrote that file,
+/// because an operator may have restored a different store since then.
 pub(super) fn read_saved_marker(
     directory: &Path,
-    folder: &Path,
+    store_folder: &Path,
     known: &KnownFiles,
 ) -> Option<String> {
-    let place = if instances::is_inactive_store(folder) { folder } else { directory };
+    let place = if instances::is_inactive_store(store_folder) { store_folder } else { directory };
     let note = fs::read_to_string(place.join(HANDOVER_MARKER)).ok()?;
     let saved = note.lines().last().unwrap_or_default();
     (directory.join(divergence::LEGACY_SEEN_FILE).exists() || known.has_written_fingerprint(saved))
         .then(|| saved.to_owned())
 }
 
-/// Records the current files and their names, and marks the append-only files as outdated. Must be
-/// called before the first client write.
+/// Records the existing Redis data files and the configured file names, and marks the append-only
+/// files as outdated. Must be called before the first client write.
 pub(crate) fn take_ownership_of_files(config: &Config, sources: &ConfigSources) {
     divergence::record_known_files(config, sources, &[]);
     if is_aof_maintained(config)
@@ -137,8 +141,8 @@ pub(crate) fn take_ownership_of_files(config: &Config, sources: &ConfigSources) 
     {
         tracing::warn!(%error, "failed to mark the append-only files as outdated: Redis would still load them");
     }
-    // Record the names last, because once they are recorded, the next startup expects the manifest
-    // to exist.
+    // Record the configured file names last. Once they are recorded, the next startup expects the
+    // manifest of the append-only files to exist.
     let noted = update_known_files(config, |known| {
         known.set_startup_file_names(instances::configured_file_names(config));
         Ok(())
@@ -178,8 +182,9 @@ pub(super) fn back_up_original_files(config: &Config, files: &[PathBuf]) -> io::
     back_up_files_with_names(config, &named)
 }
 
-/// Like [`back_up_original_files`], but takes each file with the name to give it. An existing folder
-/// with identical files is reused, so that a file restored at every startup is preserved only once.
+/// Like [`back_up_original_files`], but each file is paired with the name for its backup. If a
+/// backup folder with identical files already exists, it is reused, so a file that is restored at
+/// every startup is backed up only once.
 pub(super) fn back_up_files_with_names(
     config: &Config,
     files: &[(&Path, &Path)],

@@ -1,8 +1,8 @@
 //! Maps the commands rejected during an RDB load back to their keys.
 //!
 //! A rejection arrives up to two batches after its command and carries only an offset, so this
-//! module adds the key's name. It also tracks keys that were loaded in pieces and lost one of them,
-//! because a load that skips errors must not leave a partial value behind.
+//! module adds the key's name. It also records when one piece of a value that is loaded in several
+//! pieces is rejected, because a load that skips errors must not leave a partial value behind.
 
 use std::collections::BTreeSet;
 
@@ -27,8 +27,8 @@ pub(crate) struct RecentKeys {
 }
 
 impl RecentKeys {
-    /// Records an item whose commands are added with `offset`. No other key or item may use that
-    /// offset.
+    /// Records an RDB item. `offset` is the offset with which the item's commands are added to the
+    /// batch, and must not be shared with any other key or item.
     pub fn record_item(&mut self, offset: u64, item: &RdbItem) {
         match item {
             RdbItem::Database(number) => self.database = *number,
@@ -49,8 +49,8 @@ impl RecentKeys {
     }
 
     /// Adds the key name to each permanent error, keeping only the first such error per key. Call
-    /// this with the result of every [`CommandApplier::flush`](super::CommandApplier::flush) and
-    /// the same `in_flight` argument, which must be 0 or 1.
+    /// this with the result of every [`CommandApplier::flush`](super::CommandApplier::flush).
+    /// `in_flight` must be the value that was passed to `flush`, and must be 0 or 1.
     pub fn annotate_rejections(
         &mut self,
         mut refusals: Vec<RejectedCommand>,

@@ -39,7 +39,7 @@ pub(crate) enum RdbContent {
     Functions,
 }
 
-/// What a save does if the server shuts down.
+/// What happens to a running save if the server shuts down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ShutdownBehavior {
     Abort,
@@ -84,7 +84,8 @@ fn retry_advice(server: &Server) -> &'static str {
 pub(crate) fn save(server: &Server, at_shutdown: ShutdownBehavior) -> CommandResult {
     server.checkpoints.clear_save_request();
     let outcome = match server.data.checkpoint() {
-        // The RDB file does not depend on the checkpoint, and may fit once the old one is removed.
+        // Write the RDB file even if the checkpoint failed. The file does not depend on the
+        // checkpoint, and it may fit on the disk once the old RDB file has been removed.
         checkpoint if server.checkpoints.is_file_saving_enabled() => {
             if let Err(error) = checkpoint {
                 tracing::warn!(%error, "checkpoint failed: the next startup will take longer");
@@ -103,8 +104,8 @@ pub(crate) fn save(server: &Server, at_shutdown: ShutdownBehavior) -> CommandRes
             Ok(())
         }
         Err(error) => {
-            // An aborted save leaves the file in place, because `SHUTDOWN NOSAVE` must not rename
-            // it.
+            // After a failed save, the old RDB file is normally renamed as outdated. Skip that if a
+            // shutdown aborted the save, because `SHUTDOWN NOSAVE` must leave the file alone.
             let is_aborted = at_shutdown == ShutdownBehavior::Abort
                 && server.data.shutdown_signal().is_requested();
             let error = if is_aborted { error } else { after_failure(server, error) };
@@ -115,8 +116,8 @@ pub(crate) fn save(server: &Server, at_shutdown: ShutdownBehavior) -> CommandRes
     }
 }
 
-/// Sets the stale RDB file aside and schedules another save. Returns `error` extended with what
-/// happened to the file.
+/// Sets the stale RDB file aside and schedules another save. Returns `error` with a note appended
+/// that says what happened to the file.
 fn after_failure(server: &Server, error: CommandError) -> CommandError {
     let config = server.config.snapshot();
     if !config.save.is_empty() {
@@ -131,9 +132,11 @@ fn after_failure(server: &Server, error: CommandError) -> CommandError {
     CommandError::new(format!("{error}; {fate}"))
 }
 
-/// Renames the RDB file if it lacks changes. The caller must have begun a save.
+/// Renames the RDB file to mark it as outdated if the data has changed since it was written. The
+/// caller must have begun a save.
 pub(super) fn rename_rdb_if_outdated(server: &Server) -> io::Result<()> {
-    // During a load, and for a transient store, the file may be the only complete copy of the data.
+    // Leave the file in place during a load or if the store is transient, because it may then be
+    // the only complete copy of the data.
     let is_only_a_copy = !server.loading.is_active() && !server.transience.is_transient();
     let checkpoints = &server.checkpoints;
     if is_only_a_copy
@@ -193,7 +196,7 @@ fn replace_file(server: &Server, at_shutdown: ShutdownBehavior) -> CommandResult
         Ok(())
     };
     replace().map_err(|source: io::Error| {
-        // The temporary file may not have been created.
+        // Ignore errors, because the temporary file may never have been created.
         let _ = fs::remove_file(&unfinished);
         // A save that a shutdown has aborted leaves nothing for the operator to correct.
         if let Err(reason) = proceed() {
@@ -210,11 +213,11 @@ fn replace_file(server: &Server, at_shutdown: ShutdownBehavior) -> CommandResult
     })
 }
 
-/// Removes the previous file if the new one fits only without it, and fails if it does not fit at
-/// all.
+/// Makes room on the volume for a new RDB file, removing the previous file if necessary. Fails if
+/// the new file would not fit even then.
 ///
-/// `length` returns the exact length of the new file. It reads all data, so it is called only if
-/// the volume is nearly too small.
+/// `length` returns the exact length of the new file. Computing it requires reading all data, so
+/// `length` is called only if free space is tight.
 fn make_room(
     server: &Server,
     previous: &PreviousRdbFile<'_>,
@@ -256,8 +259,8 @@ pub(crate) fn write_file(
     NewFile::of(config, dump, &proceed)?.write(path, &proceed)
 }
 
-/// A snapshot of the data that is about to be written as an RDB file. Its methods call the
-/// `proceed` callback regularly, which cancels the work by returning an error.
+/// A snapshot of the data that is about to be written as an RDB file. Its methods regularly call a
+/// `proceed` callback, and stop if it returns an error.
 struct NewFile {
     dump: Dump,
     format: Format,
@@ -276,7 +279,7 @@ impl NewFile {
         Ok(NewFile { dump, format, created: clock::wall_clock_now().as_secs().to_string() })
     }
 
-    /// Returns the length in bytes, without writing anything.
+    /// Computes the length that the RDB file will have, in bytes, without writing it.
     fn length(&self, proceed: &impl Fn() -> io::Result<()>) -> io::Result<u64> {
         let mut sink = Guarded { to: io::sink(), proceed, length: 0 };
         self.dump.write_rdb(&mut sink, self.format, &[("ctime", &self.created)])?;
@@ -342,7 +345,8 @@ pub(super) fn choose_rdb_format(
     })
 }
 
-/// A writer that counts its bytes, and fails as soon as `proceed` does.
+/// A writer that counts the bytes written. It calls `proceed` before each write, and fails if that
+/// call returns an error.
 struct Guarded<W, P> {
     to: W,
     proceed: P,

@@ -1,8 +1,8 @@
 //! Schedules automatic saves of the RDB file: at the configured save points, after `FLUSHALL`, and
 //! at shutdown.
 //!
-//! A save that is due is never skipped. It reads one key at a time, so the amount of memory does
-//! not matter, and if the volume is too small, it fails like any other save.
+//! A save that is due is never skipped. A shortage of memory is no reason to skip it, because it
+//! reads one key at a time. If the volume is too small, it fails like any other save.
 
 #![allow(
     clippy::disallowed_methods,
@@ -37,16 +37,18 @@ use crate::server::Server;
 
 /// How often the save points are checked.
 const TICK: Duration = Duration::from_millis(250);
-/// After a failed save, the next attempt waits this many times as long as the failed one took, so
-/// that a lasting failure does not keep the disk busy.
+/// The delay before retrying a failed save, as a multiple of the time that the failed save took.
+/// This prevents a persistent failure from keeping the disk busy.
 const RETRY_FACTOR: u32 = 10;
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(5);
-/// How often the list of known files is refreshed. A file that was deleted or rewritten at least
-/// this long before a crash is not treated as a request to restore it.
+/// How often the list of known files is refreshed. If a data file was deleted or rewritten at least
+/// this long before a crash, the next startup does not mistake that change for an operator's
+/// request to restore data.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Applies Redis's defaults for `save` and `appendonly` to a standalone server that was invoked as
-/// Redis. Any server with a current or set-aside RDB file also gets the default for `save`.
+/// Redis. The default for `save` also applies to any other server that has an RDB file, even one
+/// that has been renamed as outdated.
 pub(crate) fn apply_redis_defaults(config: &mut Config, sources: &ConfigSources) {
     let path = dump_path(config);
     let is_redis = sources.redis.is_some() && config.cluster == Switch::No;
@@ -135,8 +137,8 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
     })
 }
 
-/// Updates the list of known files with any changes to the files or their names made while the
-/// server is running.
+/// Updates the list of known files, because the files or their configured names can change while
+/// the server is running.
 pub(crate) fn refresh_known_files(server: &Server) {
     if server.loading.is_active() || server.transience.is_transient() {
         return;
@@ -156,8 +158,8 @@ pub(crate) fn refresh_known_files(server: &Server) {
     }
 }
 
-/// Returns the approximate number of changes since the last save, or 0 if the server writes no RDB
-/// file.
+/// Returns the approximate number of changes since the last save, or 0 if the server does not write
+/// an RDB file.
 pub(crate) fn unsaved_changes(data: &Data, checkpoints: &Checkpoints) -> u64 {
     match checkpoints.is_file_saving_enabled() {
         true => checkpoints.unsaved_changes(data),
@@ -167,8 +169,9 @@ pub(crate) fn unsaved_changes(data: &Data, checkpoints: &Checkpoints) -> u64 {
 
 /// Returns whether `FLUSHALL` and shutdown rewrite the RDB file.
 ///
-/// If `save` is not configured, they start doing so after the first `SAVE`. If the file were left
-/// stale, restoring a backup of it would not change it, and the server would miss the restore.
+/// If `save` is not configured, they rewrite the file only once a `SAVE` has been run. This is
+/// needed to detect restores. A stale file could be identical to a backup that an operator copies
+/// over it, and the server would then not notice the restore.
 fn keeps_file_fresh(server: &Server, config: &Config) -> bool {
     let has_saved = || {
         !server.checkpoints.last_save_succeeded()
@@ -264,7 +267,8 @@ pub(crate) fn save_at_shutdown(server: &Server) -> CommandResult {
         outcome = save(server, ShutdownBehavior::Continue);
         is_current = outcome.is_ok();
     }
-    // In Redis, `NOSAVE` concerns only the RDB file.
+    // In Redis, `SHUTDOWN NOSAVE` skips only the RDB file and does not affect the append-only
+    // files.
     let is_on = config.configured_appendonly() == Some(Switch::Yes);
     let mut saved = is_current.then_some(dump);
     if keeps_append_only && (is_on || final_save != SaveOnShutdown::Never) {
@@ -279,7 +283,7 @@ pub(crate) fn save_at_shutdown(server: &Server) -> CommandResult {
     }
     outcome?;
     match saved {
-        // A replicated server does not mark the file as containing all data, because the other
+        // On a replicated server, do not mark the saved file as containing all data. The other
         // nodes may have accepted further writes.
         Some(file) if config.mode() != Mode::Replicated => {
             own_files::write_saved_marker(&config, &file).map_err(CommandError::from_reason)
@@ -288,8 +292,8 @@ pub(crate) fn save_at_shutdown(server: &Server) -> CommandResult {
     }
 }
 
-/// Replaces the append-only files with a single base that contains all data, copying it from
-/// `current` if given. Returns the path of the base.
+/// Replaces the append-only files with a single base file that contains all data, and returns its
+/// path. If `current` is given, the base file is copied from that RDB file.
 fn renew_append_only(
     server: &Server,
     config: &Config,
@@ -297,8 +301,8 @@ fn renew_append_only(
 ) -> io::Result<PathBuf> {
     let (renewal, _) = AppendOnlyFiles::from_config(config).begin_rewrite()?;
     match current {
-        // Use a hard link only if there is no room for a copy, because copying a backup over the
-        // RDB file would then overwrite the base too.
+        // Prefer a copy, and fall back to a hard link only if there is no room for one. With a hard
+        // link, copying a backup over the RDB file would also overwrite the append-only base file.
         Some(file) => own_files::copy(&file, renewal.base_file_path())
             .or_else(|error| fs::hard_link(&file, renewal.base_file_path()).or(Err(error)))?,
         None => {

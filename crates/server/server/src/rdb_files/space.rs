@@ -51,7 +51,8 @@ pub(super) fn required_free_space(length: u64) -> u64 {
     length + headroom(length)
 }
 
-/// Estimates the length of the next RDB file from the store and from the previous file.
+/// Estimates the length of the next RDB file, based on the size of the store's live data and the
+/// length of the previous file.
 pub(super) fn estimate_rdb_size(stats: &Stats, previous: &Path) -> u64 {
     stats.live_bytes.max(previous.metadata().map_or(0, |file| file.len()))
 }
@@ -74,9 +75,10 @@ pub(super) fn format_mebibytes(bytes: u64) -> String {
 /// Warns if the volume is too small to save the data that was just loaded, or to load a backup of
 /// it.
 ///
-/// Redis needs room for two RDB files. This server also has its store, keeps the files that it has
-/// loaded, and keeps the store while a backup is loaded. So a volume that was large enough for
-/// Redis may be too small, and the operator should learn that now, rather than during an emergency.
+/// Redis needs room for two RDB files. This server needs additional room for its store and for the
+/// files that it has loaded, and it keeps the old store while it loads a backup. A volume that was
+/// large enough for Redis may therefore be too small. The operator should learn this now, rather
+/// than during an emergency.
 pub(super) fn warn_if_volume_too_small(config: &Config, stats: &Stats) {
     let loaded = dump_path(config);
     let loaded_bytes = loaded.metadata().map_or(0, |file| file.len());
@@ -112,7 +114,8 @@ pub(super) fn warn_if_volume_too_small(config: &Config, stats: &Stats) {
     );
 }
 
-/// A new file that is synced while it grows, and refuses the writes that would fill its volume.
+/// A new file that is synced periodically as it grows, and that rejects any write that would fill
+/// up the volume.
 pub(super) struct BoundedFile {
     file: File,
     length: u64,

@@ -30,7 +30,8 @@ pub struct Checkpoints {
     final_save: Mutex<SaveOnShutdown>,
     /// Sequence number of the last write included in the RDB file.
     saved: AtomicU64,
-    /// Number of changes since the last save that may have no log record, such as `SWAPDB`.
+    /// Number of changes since the last save that may not have produced a log record. `SWAPDB` is
+    /// one such change.
     unlogged: AtomicU64,
     under_way: Mutex<bool>,
     ended: Condvar,
@@ -144,11 +145,11 @@ impl Checkpoints {
         Sequence(self.saved.load(Ordering::Relaxed))
     }
 
-    /// Records that the RDB file includes all writes up to `sequence`, plus `unlogged` changes that
-    /// have no log record.
-    pub fn mark_saved_up_to(&self, sequence: Sequence, unlogged: u64) {
+    /// Records that the RDB file includes all writes up to `sequence`, plus `unlogged_changes`
+    /// changes that have no log record.
+    pub fn mark_saved_up_to(&self, sequence: Sequence, unlogged_changes: u64) {
         self.saved.store(sequence.0, Ordering::Relaxed);
-        self.unlogged.fetch_sub(unlogged, Ordering::Relaxed);
+        self.unlogged.fetch_sub(unlogged_changes, Ordering::Relaxed);
     }
 
     /// Returns the number of changes missing from the RDB file. The absolute difference is used,
@@ -182,8 +183,8 @@ impl Checkpoints {
     }
 
     /// Reports that the last save of an earlier process did not succeed.
-    pub fn restore_last_save_error(&self, why: String) {
-        *self.failure.lock() = Some(why);
+    pub fn restore_last_save_error(&self, message: String) {
+        *self.failure.lock() = Some(message);
     }
 
     /// Returns the number of successful saves.

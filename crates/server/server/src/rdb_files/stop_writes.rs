@@ -1,13 +1,15 @@
-//! `stop-writes-on-bgsave-error no`, which asks the server to accept writes that it cannot save.
+//! Handles `stop-writes-on-bgsave-error no`, which asks the server to accept writes that it cannot
+//! save.
 //!
-//! A failed save never stops writes here, and a server that keeps nothing continues in memory when
-//! its disk is full. A server that keeps its data cannot do that, because it would acknowledge
-//! writes that are not in its log. A Redis with `appendonly yes` refuses them too, whatever this
-//! setting says.
+//! In Aryavarth, a failed save never stops writes, but a full disk can. A server without
+//! persistence continues in memory when its disk is full. A server with persistence cannot do that,
+//! because it would acknowledge writes that are not in its log. Redis with `appendonly yes` also
+//! rejects such writes, regardless of this setting.
 //!
-//! Many files and applications set the option as a precaution, and they must still start. So the
-//! value is accepted with a warning while there is space. `CONFIG SET` refuses it only while the
-//! disk is full, when its sender expects writes to resume.
+//! Many configuration files and applications set the option as a precaution, and this must not
+//! prevent startup. The value is therefore accepted with a warning while there is disk space.
+//! `CONFIG SET` rejects it only while the disk is full, because the client would then expect writes
+//! to resume.
 
 use aryavarth::DiskFullness;
 use aryavarth_settings::{Config, SetError, Switch};
@@ -16,7 +18,8 @@ use crate::server::Server;
 
 const SETTING: &str = "stop-writes-on-bgsave-error";
 
-/// Logs a warning if `config` asks for writes on a full disk, which this server would refuse.
+/// Logs a warning if `config` asks the server to keep accepting writes when the disk is full, which
+/// this server does not support.
 pub(crate) fn warn_if_unsupported(server: &Server, config: &Config) {
     if is_unmet(server, config) {
         tracing::warn!(
@@ -52,8 +55,8 @@ pub(crate) fn validate_config_set(
     Ok(())
 }
 
-/// Returns whether Redis would accept writes on a full disk under these settings, although this
-/// server does not.
+/// Returns whether Redis, given these settings, would keep accepting writes on a full disk while
+/// this server would reject them.
 fn is_unmet(server: &Server, config: &Config) -> bool {
     config.stop_writes_on_bgsave_error == Switch::No
         && config.configured_appendonly() != Some(Switch::Yes)

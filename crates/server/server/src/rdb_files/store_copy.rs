@@ -1,7 +1,9 @@
-//! Creates a hard-linked copy of the store, for a dump whose snapshot has exceeded its limits.
+//! Creates a hard-linked copy of the store. A dump falls back to such a copy when its snapshot
+//! exceeds the snapshot limits.
 //!
-//! The copy retains all files from the time it was made, however much is written later, and has its
-//! own in-memory index. Its directory is deleted as soon as its files are open.
+//! The copy keeps every file that existed when it was made, no matter how much is written to the
+//! store afterwards. It has its own in-memory index. Its directory is deleted as soon as its files
+//! are open.
 #![allow(clippy::disallowed_methods, reason = "it removes a folder that is no part of the store")]
 
 use std::io;
@@ -22,14 +24,15 @@ pub(super) struct StoreCopy {
     _lock: MutexGuard<'static, ()>,
 }
 
-/// Deletes the copy's folder, such as one left behind by a crash.
+/// Deletes the folder that holds the store copy, which a crash may have left behind.
 pub(crate) fn remove_store_copy(directory: &Path) {
     // If this fails, the next attempt to copy reports that the folder is not empty.
     let _ = std::fs::remove_dir_all(directory.join(FOLDER));
 }
 
 impl StoreCopy {
-    /// Reserves the folder, waiting until no other copy is being opened.
+    /// Reserves the folder that will hold the copy of the store. If another copy is being opened,
+    /// this waits for it.
     pub fn reserve(data: &Data) -> StoreCopy {
         StoreCopy { directory: data.directory().to_owned(), _lock: FOLDER_LOCK.lock() }
     }

@@ -81,8 +81,8 @@ fn write_rdb(
     Ok(written?.keys)
 }
 
-/// Records a transfer so that, if the client saves the file into `dir`, the next startup does not
-/// mistake it for a restored backup.
+/// Records that an RDB file was sent to a client. If the client saves that file into `dir`, this
+/// record keeps the next startup from mistaking it for a restored backup.
 fn record_transfer(server: &Server, header: RdbOriginHeader, until: u64) {
     let config = server.config.snapshot();
     let note = |known: &mut KnownFiles| {

@@ -78,8 +78,9 @@ pub(crate) fn choose_disk(
     Ok(Some(Arc::new(TransientDisk::new(Arc::clone(real), directory, place))))
 }
 
-/// Returns whether the directory contains a store for this configuration. A store with other file
-/// names does not count, because Redis would not read its files.
+/// Returns whether the directory contains a store for this configuration. A store that was
+/// configured with different Redis file names does not count, because Redis would not read those
+/// files with this configuration.
 fn has_own_store(config: &Config, sources: &ConfigSources) -> bool {
     let Ok(present) = KvStore::find_store_folder(&OsDisk::new(), &config.dir) else { return true };
     !matches!(instances::find_matching_store(config, sources, present.as_deref()), Ok(None))
@@ -126,15 +127,15 @@ pub(crate) fn load(server: &Arc<Server>, file: &Path) -> Result<(), LoadError> {
 
 /// Renames a complete, synced RDB file to `target`. An existing file is preserved first unless this
 /// server wrote it or loaded it completely.
-pub(super) fn install_rdb(server: &Server, written: &Path, target: &Path) -> io::Result<()> {
+pub(super) fn install_rdb(server: &Server, source: &Path, target: &Path) -> io::Result<()> {
     let mut known = server.transience.known_file.lock();
     let config = server.config.snapshot();
     let is_foreign = target.is_file() && fingerprint(target).ok() != *known;
     if is_foreign && config.keep_replaced_data == Switch::Yes {
         own_files::back_up_original_files(&config, &[target.to_owned()])?;
     }
-    let saved = fingerprint(written)?;
-    fs::rename(written, target)?;
+    let saved = fingerprint(source)?;
+    fs::rename(source, target)?;
     *known = Some(saved);
     sync_directory(target)
 }

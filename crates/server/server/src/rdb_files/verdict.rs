@@ -27,8 +27,8 @@
 //! - The last file that the store wrote is recognized after any crash, so it never overrides later
 //!   writes.
 
-/// How the Redis data files relate to the store. If the files are in different states, the greatest
-/// one applies.
+/// How the Redis data files relate to the store. If the files are in different states, the variant
+/// that is declared last takes precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum RedisFilesState {
     /// The files are the ones that the store last wrote or loaded, or there never were any.
@@ -50,8 +50,8 @@ pub(super) enum RedisFilesState {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
-    /// A standalone server. This includes a replica, which serves its own files until it has
-    /// reached its primary.
+    /// A standalone server. This includes a replica, which serves the data from its own files until
+    /// it has connected to its primary.
     Single,
     Node,
 }
@@ -62,10 +62,11 @@ pub(super) enum StoreState {
     /// The last server shut down with all data saved to the files, and the store has not been
     /// copied since.
     Saved,
-    /// The last server shut down with all data saved to the files, but the store has been copied
-    /// since.
+    /// The previous server saved all of its data to the Redis data files before it shut down, but
+    /// the store has been copied since then.
     SavedCopy,
-    /// The store has no keys, or has not been written to since it was loaded from identical files.
+    /// The store has no keys, or it was loaded from Redis data files identical to the current ones
+    /// and has not been written to since.
     Empty,
     /// The store has no list of known files, for example after a restore.
     Unlisted,

@@ -30,7 +30,7 @@ pub(crate) struct StagingLoader<'s> {
 }
 
 impl<'s> StagingLoader<'s> {
-    /// Creates a loader that starts in the staging counterpart of `database`.
+    /// Creates a loader that writes to the staged dataset, with `database` initially selected.
     ///
     /// # Errors
     /// Fails if the replacement has ended, or if the process has too many open files.
@@ -63,13 +63,13 @@ impl<'s> StagingLoader<'s> {
     ///
     /// # Errors
     /// Fails if a command is malformed or not allowed.
-    pub fn add(&mut self, packed: &[u8], offset: u64) -> CommandResult {
-        self.add_each(packed, |_, _| offset)
+    pub fn add(&mut self, encoded_commands: &[u8], offset: u64) -> CommandResult {
+        self.add_each(encoded_commands, |_, _| offset)
     }
 
-    /// Adds encoded commands like [`add`](StagingLoader::add), and returns each command's database
-    /// and first key, which is empty if it has none. The offset reported for a rejected command is
-    /// its index in this list.
+    /// Adds encoded commands like [`add`](StagingLoader::add), and returns a list with each
+    /// command's database and first key. The key is empty for a command that has no keys. If a
+    /// command is rejected, its index in this list is reported as its offset.
     ///
     /// # Errors
     /// Fails if a command is malformed or not allowed.
@@ -160,14 +160,14 @@ impl<'s> StagingLoader<'s> {
     ///
     /// # Errors
     /// Fails if the replacement has ended, or if it is unknown which commands were applied.
-    pub fn flush(&mut self, in_flight: usize) -> io::Result<Vec<RejectedCommand>> {
+    pub fn flush(&mut self, max_in_flight: usize) -> io::Result<Vec<RejectedCommand>> {
         mark::check_marker_is_current(
             self.server.cluster.as_deref(),
             &self.server.loading,
             &self.mark,
         )
         .map_err(|error| io::Error::other(error.to_string()))?;
-        self.applier.flush(in_flight)
+        self.applier.flush(max_in_flight)
     }
 }
 

@@ -1,8 +1,8 @@
-//! The marker that durably records the state of a dataset replacement. A cluster keeps it in its
-//! topology, and a standalone server under a reserved key.
+//! The marker that durably records the state of a dataset replacement. A cluster stores the marker
+//! in its topology, and a standalone server stores it under a reserved key.
 //!
-//! A standalone server persists the marker only once it is committed, so that it can abandon a
-//! replacement even when the disk is full.
+//! A standalone server persists the marker only once the replacement is committed, so that a
+//! replacement can be abandoned even when the disk is full.
 
 use std::sync::Arc;
 
@@ -33,8 +33,9 @@ pub(super) struct ReplacementMarker {
     pub phase: ReplacementPhase,
     /// The node that loads the new data, or 0 on a standalone server.
     pub owner: NodeId,
-    /// The serialized new catalog in Base64, present from the commit on. Clones share it, because
-    /// it may be large and the marker is read often.
+    /// The new catalog, serialized as Base64. It is present once the replacement has been
+    /// committed. Clones of the marker share it, because it may be large and the marker is read
+    /// often.
     catalog: Arc<String>,
 }
 
@@ -199,9 +200,9 @@ fn replace_stored(
             Some(mark) => batch.set(REPLACEMENT, mark.encode()),
             None => batch.remove(REPLACEMENT),
         };
-        // Replacing the dataset with an empty one only frees space, so its marker may be written to
-        // the reserved disk space. A replica relies on this to delete its data after an incoming
-        // snapshot has filled the disk.
+        // Replacing the dataset with an empty one only frees space, so the marker for such a
+        // replacement may use the reserved disk space. A replica relies on this to delete its data
+        // after an incoming snapshot has filled the disk.
         if loading.active_staged_dataset().is_some_and(|staging| staging.total_bytes() == 0) {
             batch.set_space_claim(SpaceClaim::Remove);
         }
@@ -212,8 +213,8 @@ fn replace_stored(
     Ok(data.sync()?)
 }
 
-/// Checks that `mark` is still the current marker. In a cluster, this asks the leader of the meta
-/// group, because the local topology may be stale.
+/// Checks that `mark` is still the marker of the current dataset replacement. In a cluster, this
+/// asks the leader of the meta group, because the local topology may be stale.
 ///
 /// # Errors
 /// Fails if the marker has changed, or if the cluster has no quorum.

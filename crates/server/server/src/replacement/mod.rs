@@ -50,7 +50,8 @@ use crate::server::Server;
 
 /// How often the replacement marker is polled.
 const TICK: Duration = Duration::from_millis(5);
-/// Time for the other nodes of a cluster to see a new phase and finish their writes.
+/// How long to wait after a dataset replacement enters a new phase, so that the other nodes of the
+/// cluster can see the change and finish their writes.
 pub(crate) const PROPAGATION_DELAY: Duration = Duration::from_secs(1);
 
 const BUSY: CommandError =

@@ -26,7 +26,8 @@ const OTHER_PHASE: CommandError =
 const STILL_READ: CommandError = CommandError::text("TRYAGAIN A command still reads the old data");
 const STOPS: CommandError = CommandError::text("TRYAGAIN The server stops");
 
-/// Permits requests to other shard leaders only while the replacement remains in this phase.
+/// A permit that allows a dataset replacement to send requests to other shard leaders. It is valid
+/// only while the replacement is in the phase recorded in `mark`.
 pub(super) struct ReplacementWritePermit<'s> {
     pub server: &'s Server,
     pub mark: ReplacementMarker,
@@ -50,21 +51,21 @@ impl WritePermit for ReplacementWritePermit<'_> {
     }
 }
 
-/// Performs the work of the marker's phase on all shards.
-pub(super) fn run_on_all_shards(server: &Arc<Server>, mark: &ReplacementMarker) -> CommandResult {
-    let duty = ReplacementWritePermit { server, mark: mark.clone() };
+/// Runs the dataset replacement phase indicated by `marker` on all shards.
+pub(super) fn run_on_all_shards(server: &Arc<Server>, marker: &ReplacementMarker) -> CommandResult {
+    let duty = ReplacementWritePermit { server, mark: marker.clone() };
     let Some(leaders) = ShardLeaders::for_server(server, duty) else {
-        return run(server, mark, &all_keys::all_shard_descriptors(&server.data));
+        return run(server, marker, &all_keys::all_shard_descriptors(&server.data));
     };
-    let request = cmd("REPLACEDATA").arg("STEP").arg(mark.name());
+    let request = cmd("REPLACEDATA").arg("STEP").arg(marker.name());
     leaders.send_to_each_leader(&request, Database::FIRST).map_err(CommandError::from_reason)
 }
 
-/// Performs a replacement step requested by another node.
+/// Performs one step of a dataset replacement at the request of another node.
 ///
 /// # Errors
-/// Fails if this node sees a different phase, or does not lead the given shards throughout the
-/// step.
+/// Fails if this node sees the replacement in a different phase than the requesting node does, or
+/// does not lead the given shards throughout the step.
 pub(crate) fn run_requested_step(
     server: &Arc<Server>,
     name: &[u8],
@@ -82,7 +83,8 @@ fn run(server: &Arc<Server>, mark: &ReplacementMarker, shards: &[Vec<u8>]) -> Co
         }
     }
     server.data.with_all_keys_locked(|| {
-        // A transaction may have started its job while this thread waited for the lock.
+        // Check again, because a transaction may have pinned an older view while this thread was
+        // waiting for the lock.
         if views.is_older_view_pinned() {
             return Err(STILL_READ);
         }
@@ -111,8 +113,8 @@ fn run(server: &Arc<Server>, mark: &ReplacementMarker, shards: &[Vec<u8>]) -> Co
 fn run_and_invalidate(server: &Server, work: impl FnOnce() -> CommandResult) -> CommandResult {
     server.primary.feed.restart("the data is replaced");
     server.checkpoints.record_unlogged_change();
-    // Schedule a save, because a Redis replica would store the snapshot that it receives as its RDB
-    // file.
+    // Schedule a save to match Redis, where a replica stores the snapshot that it receives as its
+    // RDB file.
     server.checkpoints.request_save();
     server.notifier.with_flush_invalidation(work)
 }

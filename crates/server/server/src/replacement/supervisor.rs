@@ -26,8 +26,8 @@ use crate::server::Server;
 const IDLE_TICK: Duration = Duration::from_millis(100);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// Restores the client restrictions if a standalone server was stopped during a replacement. Must
-/// be called before clients are served.
+/// If a standalone server was stopped during a dataset replacement, reapplies the restrictions that
+/// the replacement imposes on clients. Must be called before clients are served.
 ///
 /// # Errors
 /// Fails if the state of that replacement cannot be read.
@@ -85,8 +85,8 @@ fn advance(server: &Arc<Server>, mark: &ReplacementMarker) -> CommandResult {
             Some(ReplacementPhase::Moving)
         }
         ReplacementPhase::Moving => {
-            // Give followers time to start looking in the regular databases before the first keys
-            // are moved there.
+            // The staged keys are about to be moved into the regular databases. First give the
+            // followers time to learn that they must look for keys there too.
             await_propagation(&server.data);
             step::run_on_all_shards(server, mark)?;
             server.catalog.apply_change(&server.data, &server.primary, |catalog| {
@@ -109,8 +109,8 @@ fn runs_steps(cluster: Option<&ClusterHandle>) -> bool {
     cluster.is_none_or(|cluster| cluster.shards.get(SHARD).lease().is_some())
 }
 
-/// Returns whether the owner has abandoned the replacement or is unreachable. A false positive is
-/// safe, because it only makes the commit fail.
+/// Returns whether the node that is loading the replacement dataset has given up or is unreachable.
+/// A false positive is safe, because it only causes the replacement to fail when it is committed.
 fn is_abandoned(
     cluster: Option<&ClusterHandle>,
     loading: &LoadingState,
@@ -129,8 +129,9 @@ fn is_abandoned(
         || view.nodes.get(&mark.owner).is_some_and(|it| *it != Reachability::Reachable)
 }
 
-/// Aborts a replacement whose client has been idle for `repl-timeout`, because it keeps all other
-/// clients read-only. Returns whether the replacement has ended.
+/// Aborts a dataset replacement if its client has been idle for `repl-timeout`, because no other
+/// client can write while the replacement is in progress. Returns whether the replacement has
+/// ended.
 fn end_if_silent(config: &LiveConfig, staging: &StagedDataset) -> bool {
     let timeout = config.snapshot().repl_timeout.duration();
     if staging.is_idle_for(timeout, clock::monotonic_now()) {

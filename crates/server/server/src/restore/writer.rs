@@ -1,10 +1,10 @@
 //! Runs the commands of a backup, and keeps track of the keys whose commands fail.
 //!
-//! A key is restored completely or not at all. That takes some care, because a large value consists
-//! of many commands, and the log of a continuous backup later changes the key. Once a command has
-//! failed, its keys count as corrupt, and so do the keys to which they are later renamed, moved or
-//! copied. A key recovers when a command overwrites or removes it. The keys that are still corrupt
-//! at the end are deleted and reported.
+//! A key is restored completely or not at all. That takes some care, because a large value is
+//! restored by many commands, and the log of a continuous backup may contain further commands for
+//! the same key. Once a command has failed, its keys count as corrupt, and so do the keys to which
+//! they are later renamed, moved or copied. A key no longer counts as corrupt once a command
+//! overwrites or removes it. The keys that are still corrupt at the end are deleted and reported.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,8 +19,8 @@ use super::{check_command, failed};
 use crate::rdb_files::{CommandApplier, RejectedCommand};
 use crate::server::Server;
 
-/// After a command of at least this many bytes, the reply is awaited immediately so that the
-/// command's copy can be freed.
+/// After sending a command of at least this many bytes, the writer waits for the reply immediately,
+/// so that it can free its copy of the command.
 const LONG_COMMAND: usize = 4 << 20;
 
 /// What a restore does with a key that the server refuses.
@@ -41,7 +41,7 @@ struct Unanswered {
 /// The number of a database, and the name of a key.
 type Key = (u16, Vec<u8>);
 
-/// A command that gives one key the value of another.
+/// A command that moves or copies a value from one key to another.
 struct Transfer {
     source: Key,
     destination: Key,
@@ -86,11 +86,14 @@ pub(super) struct RestoreWriter<'s> {
 }
 
 impl<'s> RestoreWriter<'s> {
-    pub fn open(server: &'s Server, on_refusal: RejectedKeyPolicy) -> Result<RestoreWriter<'s>> {
+    pub fn open(
+        server: &'s Server,
+        rejected_key_policy: RejectedKeyPolicy,
+    ) -> Result<RestoreWriter<'s>> {
         Ok(RestoreWriter {
             server,
             applier: CommandApplier::open(&server.workers).map_err(failed)?,
-            on_refusal,
+            on_refusal: rejected_key_policy,
             database: 0,
             count: 0,
             sent: 0,
@@ -121,12 +124,13 @@ impl<'s> RestoreWriter<'s> {
         Ok(())
     }
 
-    /// Sends the batch, and waits for all earlier ones. If `in_flight` is 0, also waits for this
-    /// one.
-    pub fn flush(&mut self, in_flight: usize) -> Result<()> {
-        let mut refusals = VecDeque::from(self.applier.flush(in_flight).map_err(failed)?);
+    /// Sends the current batch and waits for all earlier batches to complete. If
+    /// `max_batches_in_flight` is 0, also waits for the current batch.
+    pub fn flush(&mut self, max_batches_in_flight: usize) -> Result<()> {
+        let mut refusals =
+            VecDeque::from(self.applier.flush(max_batches_in_flight).map_err(failed)?);
         let earlier = std::mem::replace(&mut self.sent, self.count);
-        let answered = if in_flight == 0 { self.count } else { earlier };
+        let answered = if max_batches_in_flight == 0 { self.count } else { earlier };
         while let Some(command) = pop_if(&mut self.unanswered, |it| it.number < answered) {
             let refused = pop_if(&mut refusals, |it| it.offset == command.number);
             if refused.is_some() || !self.corrupt.is_empty() {
@@ -136,7 +140,8 @@ impl<'s> RestoreWriter<'s> {
         Ok(())
     }
 
-    /// Waits for all commands, and deletes the corrupt keys. Returns a message for each of them.
+    /// Waits for all pending commands to finish, and then deletes the corrupt keys. Returns one
+    /// message per deleted key.
     pub fn delete_skipped_keys(&mut self) -> Result<Vec<String>> {
         self.flush(0)?;
         self.on_refusal = RejectedKeyPolicy::Fail;
@@ -185,8 +190,8 @@ impl<'s> RestoreWriter<'s> {
         Ok(())
     }
 
-    /// Propagates the source key's corruption state to the destination. `error` is the transfer
-    /// command's own error, if any.
+    /// Propagates a key's corruption state to the key that a command copies or moves it to. `error`
+    /// is the error returned by that command, if any.
     fn follow_transfer(&mut self, transfer: Transfer, error: Option<String>) {
         let Transfer { source, destination, removes_source } = transfer;
         let inherited = self.corrupt.get(&source).cloned();

@@ -1,4 +1,5 @@
-//! Logs which client has changed settings, users or the topology, and with which outcome.
+//! The audit log, which records each command that changes settings, users or the topology, along
+//! with the client that sent it and its outcome.
 
 use aryavarth_acl::spec::{CommandProperties, CommandSpec, SpecialCommand};
 use aryavarth_connections::stats::CommandOutcome;

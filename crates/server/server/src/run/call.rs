@@ -15,8 +15,8 @@ use super::{ResolvedCommand, audit, long_commands, observers};
 use crate::jobs::Job;
 use crate::run::{Handler, ServerContext};
 
-/// Bytes that an ordinary command may add to a batch beyond its arguments, such as a small
-/// collection or a chunk.
+/// Number of bytes that an ordinary command may add to a batch in addition to its arguments, for
+/// example by rewriting a small collection or one chunk of a string.
 const SMALL_WRITE: usize = 16 << 10;
 
 impl ServerContext<'_, '_> {
@@ -66,8 +66,9 @@ impl ServerContext<'_, '_> {
             self.call.add_commit_dependency(batch);
         }
         if entry.0.is_about_all_keys {
-            // Refresh the reader's timestamp. A keyspace-wide command uses the current time, and
-            // keys that it treated as expired must not reappear for later commands.
+            // Refresh the reader's timestamp. This keyspace-wide command evaluated expiry at the
+            // current time. With the older timestamp, later commands could see keys that this
+            // command treated as expired.
             self.turn.access.reader().refresh_time();
         }
         result
@@ -129,7 +130,8 @@ impl ServerContext<'_, '_> {
     /// Calls the command's handler.
     ///
     /// # Errors
-    /// Returns the handler's error, or an error if one of its writes was rejected and omitted.
+    /// Fails if the handler fails, or if one of the handler's writes was rejected and therefore not
+    /// performed.
     #[inline(always)]
     pub(crate) fn call_handler(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
         let result = match self.handler {
@@ -171,7 +173,8 @@ impl ServerContext<'_, '_> {
         result
     }
 
-    /// Returns whether the client expects a reply that has been truncated and cannot be delivered.
+    /// Returns whether `reply` cannot be delivered because it was truncated. Always returns `false`
+    /// if the client does not expect a reply.
     #[inline(always)]
     pub(super) fn is_reply_undeliverable(&self, reply: &Reply<'_>) -> bool {
         reply.is_truncated() && self.session.wants_reply()
@@ -191,8 +194,8 @@ impl ServerContext<'_, '_> {
         Err(WRITE_REPLY_TOO_LONG)
     }
 
-    /// Runs a command that has a large request or has had cache misses, moving it to another thread
-    /// if necessary.
+    /// Runs a command whose request is large, or whose earlier attempts needed records that were
+    /// not in memory. The command is moved to another thread if necessary.
     #[cold]
     fn call_or_move(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
         let waiting = self.session.wait_state();
@@ -212,8 +215,8 @@ impl ServerContext<'_, '_> {
         }
     }
 
-    /// Like [`call_handler`](ServerContext::call_handler), but also charges for the lists and tables that the
-    /// command builds from its arguments.
+    /// Like [`call_handler`](ServerContext::call_handler), but also accounts for the memory of the
+    /// lists and tables that the command builds from its arguments.
     #[cold]
     pub(crate) fn call_with_argument_accounting(
         &mut self,
@@ -221,8 +224,8 @@ impl ServerContext<'_, '_> {
         reply: &mut Reply<'_>,
     ) -> CommandResult {
         let mut charge = self.server().data.new_memory_charge(self.session.request_origin());
-        // As with the copies of a large write, this memory is not charged when `maxmemory-clients`
-        // is set.
+        // When `maxmemory-clients` is set, the client is not charged for the per-argument overhead.
+        // The same rule applies to the argument copies that a large write makes.
         let is_free = self.server().config.hot_settings().max_client_memory().is_some();
         match is_free || charge.try_charge(args.len() * ITEM_MEMORY_OVERHEAD) {
             true => self.call_handler(args, reply),
@@ -230,8 +233,9 @@ impl ServerContext<'_, '_> {
         }
     }
 
-    /// Runs a nested write command, and charges for what it adds to the batch if that exceeds its
-    /// arguments.
+    /// Runs a write command inside a transaction or script. If it adds more than [`SMALL_WRITE`]
+    /// bytes to the batch, all of them are charged as client memory, unless it runs outside a
+    /// script and its arguments already account for them.
     fn run_writing_part(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
         let before = self.lock_write_queue().open_batch_bytes();
         let result = self.run(args, reply);
@@ -243,8 +247,8 @@ impl ServerContext<'_, '_> {
         result
     }
 
-    /// Returns how many bytes a transaction's command may add to the batch without being charged
-    /// again.
+    /// Returns how many bytes a command in a transaction may add to the batch without a further
+    /// memory charge, because they have already been accounted for.
     fn covered_copies(&self, args: Args<'_>) -> usize {
         match self.server().config.hot_settings().max_client_memory() {
             Some(_) => argument_copy_bytes(args),
@@ -257,8 +261,8 @@ impl ServerContext<'_, '_> {
     /// malformed.
     #[inline(always)]
     fn has_whole_reply(&self, reply: &[u8]) -> bool {
-        // A subscription sends one reply per channel, and the replies inside `EXEC` have already
-        // been checked.
+        // Skip the check for subscribe commands, which send one reply per channel, and for `EXEC`,
+        // whose nested replies have already been checked.
         let has_several = self.spec.subscribes || self.spec.special == SpecialCommand::Exec;
         let is_dropped = self.session.exceeded_output_limit() || !self.session.wants_reply();
         reply.is_empty() || has_several || is_dropped || is_single_reply(reply)

@@ -82,8 +82,8 @@ impl<'c, 's> ServerContext<'c, 's> {
         self.turn.access.lock_queue(self.call.queue_id)
     }
 
-    /// Runs a script or transaction in a mode where any slow command moves it off the worker as a
-    /// whole.
+    /// Runs a script or transaction so that, if any of its commands turns out to be slow, the whole
+    /// script or transaction is moved from the worker to another thread.
     #[inline]
     pub(super) fn run_offloadable<R>(&mut self, work: impl FnOnce(&mut Self) -> R) -> R {
         let outer = self.turn.access.begin_offloadable_transaction();
@@ -92,8 +92,8 @@ impl<'c, 's> ServerContext<'c, 's> {
         outcome
     }
 
-    /// Returns whether the request is running on its worker and can be rolled back in order to
-    /// wait.
+    /// Returns whether the request is running on its worker thread and can be rolled back, so that
+    /// it can wait and then be retried.
     pub(super) fn can_retry_on_worker(&self) -> bool {
         match self.turn.access.execution_thread() {
             ExecutionThread::Worker => self.mode == CommandMode::Single,
@@ -130,8 +130,8 @@ impl<'c, 's> ServerContext<'c, 's> {
         self.offload(reply, |server, reply| job(server).map(|()| reply.ok()))
     }
 
-    /// Blocks the connection for `span` after this command's reply.
-    pub fn block_for(&mut self, span: Duration) {
-        self.after = Some(DeferredWork::Until(aryavarth_base::clock::monotonic_now() + span));
+    /// Blocks the connection for `duration` after this command's reply.
+    pub fn block_for(&mut self, duration: Duration) {
+        self.after = Some(DeferredWork::Until(aryavarth_base::clock::monotonic_now() + duration));
     }
 }

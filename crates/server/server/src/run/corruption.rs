@@ -16,9 +16,13 @@ const LONGEST_WAIT: Duration = Duration::from_millis(500);
 /// Returns a future for the repair that may resolve `error`, or `None` if no repair applies or the
 /// request has already waited too often.
 #[cold]
-pub(crate) fn repair(server: &Server, error: &CommandError, waits: u8) -> Option<BoxedFuture<()>> {
+pub(crate) fn repair(
+    server: &Server,
+    error: &CommandError,
+    wait_count: u8,
+) -> Option<BoxedFuture<()>> {
     match error {
-        CommandError::Store(error) if error.is_corruption() && waits < MAX_WAITS => {
+        CommandError::Store(error) if error.is_corruption() && wait_count < MAX_WAITS => {
             server.cluster.as_ref()?.wait_for_next_repair(LONGEST_WAIT)
         }
         _ => None,

@@ -75,8 +75,8 @@ impl UncommittedChanges {
     }
 
     /// Adds a standalone server's serialized catalog to the batch.
-    pub fn add_catalog(&mut self, stored: &[u8]) {
-        self.batch.in_keyspace(KeyspaceNumber::DEFAULT).set(FUNCTIONS, stored);
+    pub fn add_catalog(&mut self, encoded_catalog: &[u8]) {
+        self.batch.in_keyspace(KeyspaceNumber::DEFAULT).set(FUNCTIONS, encoded_catalog);
     }
 
     /// Commits a request that has written nothing, and so needs no lock.
@@ -92,7 +92,8 @@ impl DetachedContext {
             spec: cx.spec,
             handler: cx.handler,
             queue_id: cx.call.queue_id,
-            // A standalone server has no terms, so a long read does not need to lock the queue.
+            // A standalone server has no Raft terms, so avoid locking the write queue just to read
+            // the term for a long read.
             term: if cx.server().cluster.is_some() {
                 cx.lock_write_queue().term()
             } else {
@@ -107,7 +108,8 @@ impl DetachedContext {
         }
     }
 
-    /// Runs `work`, which sees its own writes on top of `snapshot`, or else of the committed data.
+    /// Runs `work`, which reads from `snapshot`, or from the committed data if `snapshot` is
+    /// `None`. In both cases, `work` also sees its own writes.
     pub fn run<R>(
         &self,
         server: &Arc<Server>,
@@ -116,8 +118,8 @@ impl DetachedContext {
         snapshot: Option<Snapshot>,
         work: impl FnOnce(&mut ServerContext<'_, '_>) -> R,
     ) -> (R, UncommittedChanges) {
-        // Record notes for all changed keys, because the shard's observer receives them with the
-        // batch and may need them all.
+        // Record batch annotations for all changed keys. The shard's observer receives the
+        // annotations with the batch, and may need all of them.
         let observed = Arc::new(WriteObservers::default());
         observed.set_observes_all_batches(true);
         let log = Arc::new(PrivateLog::default());
@@ -165,8 +167,9 @@ impl DetachedContext {
         self.source == ReadSource::Follower
     }
 
-    /// Checks that the result is still valid. Fails if a split may have moved the keys, or if the
-    /// commands began on the leader and another leader may have written since.
+    /// Checks that the result is still valid. Fails if a shard split may have moved the keys. Also
+    /// fails if this node was the leader when the commands began, but a new leader may have
+    /// accepted writes since then.
     pub fn check_result_still_valid(&self, cluster: Option<&ClusterHandle>) -> CommandResult {
         let Some(cluster) = cluster else { return Ok(()) };
         let has_role = match self.source {
@@ -209,9 +212,9 @@ impl DetachedContext {
         Ok(())
     }
 
-    /// Writes the elements of a new collection ahead of its key. They stay invisible until the key
-    /// is written. The queue is unlocked between batches, so other clients wait for at most two
-    /// batches.
+    /// Writes the elements of a new collection before its key is written. The elements stay
+    /// invisible until the key exists. The write queue is unlocked between batches, so other
+    /// clients wait for at most two batches.
     fn write_ahead(
         &self,
         data: &Data,
@@ -280,8 +283,8 @@ impl DetachedContext {
     }
 }
 
-/// The log of a private queue. It collects the batches with the elements of new collections, while
-/// all other writes stay in the queue.
+/// The log of a private write queue. It collects the batches that contain the elements of new
+/// collections. All other writes stay in the queue.
 #[derive(Default)]
 struct PrivateLog(Mutex<Vec<Arc<ProposedBatch>>>);
 

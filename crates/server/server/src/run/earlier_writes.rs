@@ -22,13 +22,15 @@ const SLOW_INTERVAL: Duration = Duration::from_millis(20);
 /// Which copies of a write count toward the number that `WAIT` or `WAITAOF` asks for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AckCountMode {
-    /// Copies on the other nodes, which are synced.
+    /// Only the copies on the other nodes count. These copies are synced to disk.
     Synced,
-    /// Copies on the other nodes and on replicas. A replica may have its copy only in memory.
+    /// Counts the copies of a write on other cluster nodes and on replicas, even though a replica
+    /// may hold its copy only in memory.
     Anywhere,
 }
 
-/// A wait for all writes that precede a command, with its required replica count and deadline.
+/// Lets a command wait for all writes that preceded it. Also holds the number of replicas that must
+/// have those writes, and the deadline for the wait.
 pub(crate) struct PriorWritesBarrier {
     data: Arc<Data>,
     cluster: Option<Arc<ClusterHandle>>,
@@ -95,8 +97,8 @@ impl PriorWritesBarrier {
         self.is_complete() && !self.written.iter().any(has_failed)
     }
 
-    /// Blocks until the writes are synced on a standalone server, and returns whether that
-    /// succeeded.
+    /// Blocks until the earlier writes are synced, and returns whether the sync succeeded. This
+    /// method is for standalone servers.
     pub fn sync_now(&self) -> bool {
         let is_done = || self.is_complete() || self.is_over();
         self.data.block_until(QueueId::FIRST, is_done);
@@ -104,7 +106,8 @@ impl PriorWritesBarrier {
         self.has_succeeded() && self.sync_queue.sync_now(left)
     }
 
-    /// Syncs the writes on this node of a cluster. Returns whether they are synced.
+    /// Waits for the earlier writes to complete, and syncs them to this cluster node's disk.
+    /// Returns whether both the writes and the sync succeeded.
     pub async fn sync(&self) -> bool {
         self.completed().await;
         let has_succeeded = self.has_succeeded();
@@ -149,8 +152,8 @@ impl PriorWritesBarrier {
 pub(crate) struct ShardLogPositions(Vec<(ShardId, EntryIndex)>);
 
 impl ShardLogPositions {
-    /// Captures positions that cover all acknowledged writes. This reads the logs directly, because
-    /// a group's status lags behind.
+    /// Captures log positions that cover all acknowledged writes. The positions are read directly
+    /// from the logs, because the status that a Raft group reports may be out of date.
     pub(crate) fn capture(cluster: &ClusterHandle) -> ShardLogPositions {
         let applied =
             |shard| Some((shard, cluster.shards.get(shard).group()?.last_applied()?.index));

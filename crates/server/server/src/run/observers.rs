@@ -14,8 +14,8 @@ use crate::run::ServerContext;
 /// Maximum number of keys counted for one sampled command.
 const MAX_SAMPLED_KEYS: usize = 16;
 
-/// Counts the keys of a sampled command. The console's own commands are excluded because they would
-/// distort its statistics.
+/// Records an access to each key of a sampled command. Commands sent by the console are excluded,
+/// because they would distort the statistics that the console shows.
 #[cold]
 pub(crate) fn sample_keys(cx: &ServerContext<'_, '_>, args: Args<'_>) {
     let session = &cx.session;

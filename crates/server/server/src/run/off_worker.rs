@@ -1,9 +1,10 @@
-//! Moves a [unit](super::unit) from its worker to another thread.
+//! Moves a [unit](super::unit) of work (a command, script or transaction) from its worker to
+//! another thread.
 //!
-//! A worker serves many connections, so it must not run anything that takes long or blocks. Such a
-//! unit is rolled back on the worker and passed to [`offload_request`], whether it is a command, a script or
-//! a transaction. It implements [`OffloadedRequest`] to declare its locks and to supply its body, and this
-//! module performs the same steps for all of them:
+//! A worker serves many connections, so it must not run anything that is slow or blocks. A unit
+//! that would do so is rolled back on the worker and passed to [`offload_request`]. Each kind of
+//! unit implements [`OffloadedRequest`] to declare its locks and to supply the code to run. This
+//! module then performs the same steps for every kind:
 //!
 //! ```text
 //!  prepare ─▶ lock the catalog ─▶ lock the keys ─▶ take a snapshot ─▶ run ─▶ commit ─▶ reply
@@ -44,8 +45,8 @@ use crate::run::ServerContext;
 use crate::server::Server;
 
 /// Maximum number of keys that are looked up to find which large collections a command uses. A
-/// command with more keys is assumed to use any of them, so no deleted collection is cleaned up
-/// while it holds its lock.
+/// command with more keys is treated as if it might use any collection, so no deleted collection is
+/// cleaned up while the command holds its lock.
 const MAX_LOOKED_UP: usize = 256;
 
 pub(super) const KEYS_CHANGED: CommandError =
@@ -94,9 +95,9 @@ pub(super) enum Isolation {
 pub(super) enum LockScope {
     /// The request's [keys](OffloadedRequest::keys), which it may read in any database.
     Keys,
-    /// The request's keys, which it reads only in the selected database. The large collections that
-    /// it uses are then known in advance, so other deleted collections can still be cleaned up
-    /// while it runs.
+    /// The request's keys, if the request reads them only in the selected database. In this case it
+    /// is known in advance which large collections the request uses, so other deleted collections
+    /// can still be cleaned up while it runs.
     KeysOfDatabase,
     /// All keys in the request's shard.
     Shard,
@@ -108,7 +109,8 @@ pub(super) enum LockScope {
 pub(super) trait OffloadedRequest: Send + 'static {
     /// Whether the request is a single command or runs several commands.
     const MODE: CommandMode;
-    /// The error for the client if the keys cannot be locked, in place of the general one.
+    /// If set, the client receives this error instead of the default one when the keys cannot be
+    /// locked.
     const LOCK_ERROR: Option<CommandError> = None;
 
     /// Returns the locks that the request needs. `queue_id` identifies the write queue that owns
@@ -156,19 +158,20 @@ pub(super) trait OffloadedRequest: Send + 'static {
     }
 }
 
-/// Runs the request `unit` on a background thread, while its connection waits for the reply.
+/// Runs a request on a background thread, while its connection waits for the reply.
 ///
-/// The caller may already have [lent](Session::share_state) its session to `unit`. The default session
-/// copy then still has the right origin and database, but lacks the key tracking mode. Such a
-/// request must override [`OffloadedRequest::with_session`] to use the lent session instead.
+/// The caller may already have [lent](Session::share_state) its session to the request. The copy of
+/// the session that is used by default then still has the right origin and database, but lacks the
+/// key tracking mode. Such a request must override [`OffloadedRequest::with_session`] to use the
+/// lent session instead.
 pub(super) fn offload_request(
     cx: &mut ServerContext<'_, '_>,
     unit: impl OffloadedRequest,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let detached = DetachedContext::from_context(cx);
-    // The reply need not depend on a batch here, because the other thread waits for earlier writes
-    // itself.
+    // The worker does not need to hold the reply until a batch commits, because the background
+    // thread itself waits for the earlier writes.
     cx.call.depends = None;
     cx.offload(reply, move |server, reply| {
         let execution = Execution { server, detached: &detached, unit: &unit };
@@ -287,7 +290,8 @@ impl<'e, U: OffloadedRequest> Execution<'e, U> {
             .collect()
     }
 
-    /// Takes a snapshot that contains all earlier writes, if the isolation asks for one.
+    /// Takes a snapshot that contains all earlier writes, or returns `None` if `isolation` does not
+    /// require a snapshot.
     fn take_snapshot(&self, isolation: &Isolation) -> Result<Option<Snapshot>, CommandError> {
         let data = &*self.server.data;
         match isolation {
@@ -295,8 +299,9 @@ impl<'e, U: OffloadedRequest> Execution<'e, U> {
             Isolation::LockAndSnapshot => Ok(Some(data.snapshot()?)),
             Isolation::Snapshot(queue_ids) => {
                 data.await_earlier_writes(queue_ids.clone())?;
-                // Lock the records in a cluster, where large log entries are applied in several
-                // steps and the snapshot must not see half of one.
+                // In a cluster, hold the apply lock while taking the snapshot. Large log entries
+                // are applied in several steps, and the snapshot must not see a partially applied
+                // entry.
                 let is_clustered = data.cluster().is_some();
                 let _lock = is_clustered
                     .then(|| acquire_apply_lock(data.cluster(), self.detached.queue_id))
@@ -321,8 +326,9 @@ impl<'e, U: OffloadedRequest> Execution<'e, U> {
             finished.add_catalog(&stored);
             return catalog.commit_in_batch(edited, stored, || commit(finished));
         };
-        // A replayed transaction may change both keys and indexes, because its source has already
-        // committed it and its index commands are idempotent.
+        // In a cluster, a client's transaction may not change both keys and search indexes. A
+        // replayed transaction is allowed to, because its source has already committed it and its
+        // index commands are idempotent.
         if finished.has_writes() && !self.detached.session.request_origin().is_trusted() {
             return Err(exec_abort_error(TWO_LOGS));
         }

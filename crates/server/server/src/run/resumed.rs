@@ -1,9 +1,10 @@
 //! Runs a blocked command, such as `BLPOP`, again after one of its keys was written.
 //!
-//! The command runs as a [unit](super::unit) on the thread of the writer, which still holds the
-//! queue, so that no other client can take the element first. The blocked client may time out or
-//! disconnect concurrently on its own worker. The unit therefore ends by claiming the client, and
-//! is rolled back if that fails, because nobody would receive the popped element.
+//! The command runs [atomically](super::unit) on the thread that wrote the key. That thread still
+//! holds the write queue's lock, so no other client can take the element first. The blocked client
+//! may time out or disconnect concurrently on its own worker. The last step is therefore to claim
+//! the client. If that fails, the command is rolled back, because nobody would receive the popped
+//! element.
 
 use aryavarth_acl::LogContext;
 use aryavarth_connections::net::has_peer_closed;
@@ -18,15 +19,16 @@ use super::{ServerContext, denial};
 pub(crate) enum ResumeOutcome {
     /// The command found nothing, and keeps its position among the blocked clients.
     StillBlocked,
-    /// The client no longer waits, so the command was rolled back.
+    /// The client is no longer waiting, so the command was rolled back.
     Abandoned,
     /// The client was unblocked. The caller must send it the reply or the error.
     Finished(CommandResult),
 }
 
 impl ServerContext<'_, '_> {
-    /// Runs a blocked command again, and commits it or rolls it back. Also returns the number of
-    /// reply bytes that it has produced, which measures its work even after a rollback.
+    /// Runs a blocked command again, and commits it or rolls it back. Returns the outcome and the
+    /// number of reply bytes produced. That number indicates how much work the command did, even if
+    /// it was rolled back.
     pub(crate) fn resume(
         &mut self,
         args: Args<'_>,
@@ -42,7 +44,8 @@ impl ServerContext<'_, '_> {
             let result =
                 cx.check_current_permissions(args).and_then(|()| cx.call_handler(args, reply));
             reply_bytes = reply.buffer().len();
-            // A blocked client gets this error even for a read, instead of being disconnected.
+            // If the reply is too long to deliver, a blocked client gets an error instead of being
+            // disconnected, even if its command only reads.
             let result =
                 if cx.is_reply_undeliverable(reply) { Err(WRITE_REPLY_TOO_LONG) } else { result };
             let client = cx.session.client();

@@ -154,7 +154,8 @@ pub(crate) fn run(
     program.check(cx)?;
     let invocation = Invocation { program: &program, args, keys, resolver, mode: cx.mode };
     match invocation.run(cx, reply) {
-        // A script inside a transaction cannot move to another thread on its own.
+        // Only a standalone script is moved to another thread here. A script inside a transaction
+        // cannot move without the rest of the transaction.
         Err(CommandError::Again(RestartReason::OtherThread)) if cx.mode == CommandMode::Single => {
             long::offload_script(cx, program, (args, keys), resolver, reply)
         }
@@ -173,7 +174,7 @@ struct Invocation<'i> {
 }
 
 impl Invocation<'_> {
-    /// Runs the program on this thread.
+    /// Runs the script or function on this thread.
     #[inline]
     fn run(&self, cx: &mut ServerContext<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
         let Invocation { program, args, .. } = *self;

@@ -73,8 +73,8 @@ impl RequestExecutor<'_> {
         self.server.diagnostics.record_duration(took, slow);
     }
 
-    /// Records and returns the execution time of a command that is about to block. It is added to
-    /// `SLOWLOG` only when it finishes.
+    /// Records and returns the execution time of a command that is about to block. The command is
+    /// not added to `SLOWLOG` until it finishes.
     #[inline(always)]
     pub(crate) fn record_blocked_command(
         &mut self,

@@ -177,8 +177,8 @@ fn end_savepoint(notifier: &Notifier, session: &mut Session, result: &CommandRes
     }
 }
 
-/// Runs a transaction that may have to be retried after a cache miss or for being slow. Its keys
-/// stay watched until its final run.
+/// Attempts to run a transaction on the worker. The transaction may have to be retried if it misses
+/// the cache or runs for too long, so its keys stay watched until the final attempt.
 fn try_on_worker(
     cx: &mut ServerContext<'_, '_>,
     transaction: Transaction,
@@ -246,8 +246,9 @@ pub(crate) fn is_retryable(transaction: &Transaction) -> bool {
     transaction.commands().all(|(spec, _)| can_run_again(spec) && !spec.writes_all_keys())
 }
 
-/// Returns whether a transaction changes the users or settings of a replicated server. It then
-/// waits for other nodes, and must not hold a worker or a queue.
+/// Returns whether a transaction changes the users or settings of a replicated server. Such a
+/// transaction waits for other nodes, so it must not occupy a worker thread or keep a write queue
+/// locked.
 fn waits_for_nodes(replicated: Option<&ReplicatedServerState>, transaction: &Transaction) -> bool {
     replicated.is_some()
         && transaction
@@ -285,8 +286,8 @@ fn run_each(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     check_keys(cx, transaction)?;
-    // Many small writes need as many copies as one large request, so they are charged in the same
-    // way as in `charge_request`.
+    // The arguments of many small writes are copied just like those of one large request, so charge
+    // for that memory in the same way as `charge_request` does.
     let mut copies = cx.server().data.new_memory_charge(cx.session.request_origin());
     let arguments: usize = transaction.commands().map(|(_, args)| args.len()).sum();
     let bytes = transaction.memory_usage() + arguments * ITEM_MEMORY_OVERHEAD;
@@ -303,8 +304,8 @@ fn run_each(
             && (transaction.commands().len() > UNTIMED_COMMANDS
                 || transaction.commands().any(may_take_long));
     let mut allowance = is_timed.then_some(ExecutionTimeBudget::TRANSACTION);
-    // Changes to the server cannot be rolled back, so the transaction must finish even if its
-    // client is killed.
+    // The effects of administrative commands cannot be rolled back, so the transaction must finish
+    // even if its client is killed.
     if transaction.has_command_with_flag(Flags::ADMIN) {
         cx.data_context().work_budget().ignore_client_kill();
     }
@@ -356,12 +357,12 @@ fn run_each(
 
 /// Returns whether a command's error rolls back its whole transaction.
 ///
-/// Errors that cannot occur in Redis do so, because applications do not expect such a command to
-/// fail while the rest of the transaction takes effect.
+/// An error causes a rollback if it could not occur in Redis, because applications do not expect
+/// such a command to fail while the rest of the transaction takes effect.
 fn is_ended_by(error: &CommandError, transaction: &Transaction, session: &Session) -> bool {
     match error {
-        // A replayed transaction keeps its other writes, because its source has already
-        // acknowledged them. The replay reports the error.
+        // Do not roll back a replayed transaction, because the server that it came from has already
+        // acknowledged its other writes. The code that replays it reports the error.
         CommandError::Limit(_) | CommandError::SearchTimeout(_) | CommandError::SearchMemory(_) => {
             !session.request_origin().is_trusted()
         }
@@ -371,8 +372,8 @@ fn is_ended_by(error: &CommandError, transaction: &Transaction, session: &Sessio
     }
 }
 
-/// Refuses a transaction if the log would refuse the writes of one of its commands now. Otherwise
-/// only part of the transaction would take effect.
+/// Rejects the whole transaction if the log would currently reject the writes of any of its
+/// commands. Without this check, only part of the transaction would take effect.
 fn check_log(state: &QueueState, transaction: &Transaction) -> CommandResult {
     let refusal = match (transaction.has_command_with_flag(Flags::DENYOOM), transaction.may_write())
     {
@@ -383,8 +384,8 @@ fn check_log(state: &QueueState, transaction: &Transaction) -> CommandResult {
     refusal.map_or(Ok(()), |error| Err(exec_abort_error(&error.to_string())))
 }
 
-/// Fails before the first command if the transaction writes, and one of its keys has a corrupt
-/// record.
+/// Fails if the transaction may write and one of its keys has a corrupt record. This check runs
+/// before the transaction's first command.
 fn check_keys(cx: &mut ServerContext<'_, '_>, transaction: &Transaction) -> CommandResult {
     if !transaction.may_write() {
         return Ok(());
@@ -404,10 +405,10 @@ fn check_keys(cx: &mut ServerContext<'_, '_>, transaction: &Transaction) -> Comm
 }
 
 /// Discards a transaction whose `EXEC` was rejected.
-pub(crate) fn abort(session: &mut Session, turn: &mut RequestExecutor<'_>) {
+pub(crate) fn abort(session: &mut Session, executor: &mut RequestExecutor<'_>) {
     session.end_transaction();
-    turn.unwatch(session);
-    turn.access.release_queue();
+    executor.unwatch(session);
+    executor.access.release_queue();
 }
 
 /// Returns `true` if no watched key has been written or has expired since `WATCH`.
@@ -415,7 +416,8 @@ fn are_unchanged(data: &Data, watched: &WatchedKeys, flag: &WatchFlag, now: Unix
     if flag.is_triggered() || watched.earliest_expiry().is_some_and(|at| at <= now) {
         return false;
     }
-    // After a split of the shard, the old queue does not detect writes to the key.
+    // Treat a key as changed if a shard split has moved it to another write queue, because the
+    // queue in which it is watched no longer sees its writes.
     let has_moved = |(_, key, watched): (Database, &[u8], WatchedKey)| {
         data.queue_for_key(key) != watched.queue_id
     };

@@ -30,9 +30,11 @@ pub struct RequestExecutor<'s> {
     pub(crate) read_at: Duration,
     /// Whether the current command was called by a script.
     pub(crate) runs_script: bool,
-    /// Whether the current transaction holds no lock, so that `REPLICAOF` can wait for writes.
+    /// Whether `REPLICAOF` may run in the current transaction. This requires that the transaction
+    /// holds no lock, because `REPLICAOF` waits for pending writes.
     pub(crate) may_change_role: bool,
-    /// The input buffer containing this turn's requests, if a job may share it.
+    /// The input buffer that holds the requests being executed. It is set only if a background job
+    /// may share the buffer.
     pub(crate) received: Option<&'s Arc<Vec<u8>>>,
     /// The last request's background job, if it cannot start until the connection's earlier replies
     /// are ready to be sent.
@@ -41,8 +43,9 @@ pub struct RequestExecutor<'s> {
 }
 
 impl<'s> RequestExecutor<'s> {
-    /// Begins a turn for requests from `sender` on the given worker. Any queue that a reply depends
-    /// on is added to `touched`, and the caller must flush those queues.
+    /// Creates an executor that runs a series of requests from `sender` on the given worker. Any
+    /// write queue that a reply depends on is added to `touched`, and the caller must flush those
+    /// queues.
     pub fn new(
         server: &'s Arc<Server>,
         worker: usize,

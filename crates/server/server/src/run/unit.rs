@@ -51,7 +51,8 @@ use crate::server::Server;
 /// because a script may never finish.
 const MAX_HELD_LINES: usize = 1 << 20;
 
-/// An externally visible effect of a request other than a write, which is held until the commit.
+/// An externally visible side effect of a request, such as a published message, that is held back
+/// until the request commits. This does not include writes.
 pub(crate) enum DeferredEffect {
     /// A message of `PUBLISH` or `SPUBLISH`.
     Message(Publication),
@@ -60,7 +61,8 @@ pub(crate) enum DeferredEffect {
 }
 
 impl DeferredEffect {
-    /// Delivers the effect. Call this only after the request has committed.
+    /// Sends the deferred message, `MONITOR` line or keyspace events. Call this only after the
+    /// request has committed.
     pub(super) fn deliver(self, server: &Arc<Server>) {
         match self {
             DeferredEffect::Message(message) => server.publish(message),
@@ -70,7 +72,8 @@ impl DeferredEffect {
     }
 }
 
-/// The pending effects, the memory and the time of the current request.
+/// Tracks the current request's deferred side effects, along with the memory and time that the
+/// request uses.
 pub(crate) struct UnitOfWork<'s> {
     effects: Vec<DeferredEffect>,
     /// Bytes of `MONITOR` output held for the current request.
@@ -98,8 +101,8 @@ impl<'s> UnitOfWork<'s> {
         self.thread.is_none()
     }
 
-    /// Returns the charge for memory that outlives a command, such as new subscriptions, or writes
-    /// and messages that have not been proposed yet.
+    /// Returns the object that accounts for memory that outlives a command. Examples are new
+    /// subscriptions, and writes and messages that have not been proposed yet.
     #[inline]
     pub fn memory_charge(&mut self) -> &mut MemoryCharge<'s> {
         &mut self.memory
@@ -115,7 +118,7 @@ impl<'s> UnitOfWork<'s> {
         self.thread.as_mut().expect("no worker locks the catalog").catalog = catalog;
     }
 
-    /// Keeps an effect until the commit.
+    /// Postpones a side effect until the request's writes are committed.
     pub fn defer(&mut self, effect: DeferredEffect) {
         self.effects.push(effect);
     }
@@ -130,8 +133,8 @@ impl<'s> UnitOfWork<'s> {
         self.defer(DeferredEffect::MonitorLine(line));
         if self.line_bytes > MAX_HELD_LINES {
             for effect in &mut self.effects {
-                // Leave an empty line in place of each sent one, because rollback relies on the
-                // number of effects.
+                // Replace each sent line with an empty one instead of removing it, because rollback
+                // relies on the number of deferred effects.
                 if let DeferredEffect::MonitorLine(line) = effect {
                     notifier.send(std::mem::take(line));
                 }
@@ -139,8 +142,8 @@ impl<'s> UnitOfWork<'s> {
         }
     }
 
-    /// Commits a request that ran on a worker. Its messages wait for the same batch as its reply,
-    /// which must be the last one in `output`.
+    /// Commits a request that ran on a worker. Like the request's reply, any messages that it
+    /// produced are held until `batch` completes. That reply must be the last one in `output`.
     #[inline]
     pub fn commit(
         &mut self,
@@ -185,9 +188,9 @@ impl<'s> UnitOfWork<'s> {
 }
 
 /// Builds the `EXECABORT` error for a rejected `EXEC`, which discards the transaction.
-pub(crate) fn exec_abort_error(why: &str) -> CommandError {
-    let why = why.strip_prefix("ERR ").unwrap_or(why);
-    CommandError::new(format!("{}{why}", aryavarth_resp::EXEC_ABORT_PREFIX))
+pub(crate) fn exec_abort_error(reason: &str) -> CommandError {
+    let reason = reason.strip_prefix("ERR ").unwrap_or(reason);
+    CommandError::new(format!("{}{reason}", aryavarth_resp::EXEC_ABORT_PREFIX))
 }
 
 impl ServerContext<'_, '_> {
@@ -223,8 +226,8 @@ impl ServerContext<'_, '_> {
         let database = self.session.database();
         let depends = self.call.depends;
         let catalog = self.turn.unit.catalog().as_deref().map(Arc::as_ptr);
-        // The commands must not overwrite earlier operations in the batch, because that could not
-        // be rolled back.
+        // Keep this request's commands from overwriting operations that were already in the batch,
+        // because such an overwrite could not be rolled back.
         self.call.first_own = savepoint.operations;
         let (mut result, held) = events::capture_events(|| work(self, reply));
         if let Some(held) = held {
@@ -244,8 +247,9 @@ impl ServerContext<'_, '_> {
             reply.roll_back_to(replied);
             self.turn.unit.effects.truncate(effects);
             self.turn.unit.memory.shrink_to(memory);
-            // Restore the database only if it has changed. `select` also updates `CLIENT LIST`, and
-            // a previously blocked client may since have selected a different database.
+            // Restore the selected database only if it has changed. Selecting a database also
+            // updates what `CLIENT LIST` shows, and a previously blocked client may since have
+            // selected a different database.
             if self.session.database() != database {
                 self.session.select_database(database);
             }

@@ -98,7 +98,8 @@ impl ScriptCache {
         let is_used = AtomicBool::new(false);
         let cached = Cached { script: Arc::clone(script), reason, is_used };
         if self.by_sha.insert(sha.as_bytes().into(), cached).is_some() {
-            // The script was already cached by `EVAL`, and now counts as loaded instead.
+            // The script was already cached by `EVAL`. From now on, it counts towards the memory of
+            // the scripts added by `SCRIPT LOAD` instead.
             self.evaluated_bytes -= bytes;
         }
         Ok(())

@@ -1,8 +1,8 @@
 //! Adds up the memory of all Lua interpreters for `INFO`.
 //!
 //! An interpreter belongs to one thread, so no other thread can ask it for its size. Instead, each
-//! one updates a shared total after it has been used. The total belongs to the process rather than
-//! to a server, because the interpreters are stored in thread-local variables.
+//! interpreter updates a shared total after it has been used. The total belongs to the process
+//! rather than to a server, because the interpreters are stored in thread-local variables.
 
 use std::ops::Deref;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -12,7 +12,8 @@ use aryavarth_keyspace::error::CommandError;
 use aryavarth_lua::Interpreter;
 use aryavarth_settings::LiveConfig;
 
-/// Sizes are rounded up to this many bytes, so that most short scripts do not write to the total.
+/// An interpreter's memory usage is rounded up to a multiple of this many bytes, so that most short
+/// scripts do not need to update the shared total.
 const GRANULARITY: usize = 1024;
 
 static TOTAL: AtomicUsize = AtomicUsize::new(0);
@@ -51,7 +52,8 @@ impl MemoryTrackedInterpreter {
     fn count(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.counted, bytes);
         if bytes != before {
-            // The addition wraps around, and so subtracts if the interpreter has shrunk.
+            // If the interpreter's memory has shrunk, the difference wraps around, so adding it
+            // decreases the total.
             TOTAL.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
         }
     }

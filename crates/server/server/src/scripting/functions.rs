@@ -35,9 +35,9 @@ impl LibraryOrigin {
         if sender.is_trusted() { LibraryOrigin::Stored } else { LibraryOrigin::Client }
     }
 
-    /// Returns the CPU time limit for loading a library. Accepted libraries get more, because they
-    /// must load again on every thread and at every startup, even on a slower machine. Time spent
-    /// waiting for a CPU does not count.
+    /// Returns the CPU time limit for loading a library. A library that has already been accepted
+    /// and stored gets more time, because it must load successfully on every thread and at every
+    /// startup, even on a slower machine. Time spent waiting for a CPU does not count.
     fn loading_time(self) -> Duration {
         match self {
             LibraryOrigin::Client => Duration::from_millis(500),
@@ -168,8 +168,9 @@ fn load(
     })?
 }
 
-/// Loads an already accepted library into this interpreter if necessary. The calling function's
-/// time limit does not apply to the load.
+/// Loads a library into this interpreter, unless it is already loaded. The server must have
+/// accepted the library earlier. Loading is not subject to the time limit of the Lua function that
+/// is being called.
 pub(super) fn ensure_loaded(
     interpreter: &mut Interpreter,
     library: &Library,

@@ -16,10 +16,11 @@ use super::counted::MemoryTrackedInterpreter;
 use super::functions::{LoadedLibrary, ensure_loaded};
 use super::with_interpreter;
 
-/// Maximum number of spare interpreters. Each can have many libraries.
+/// Maximum number of spare interpreters. Each interpreter can have many function libraries loaded.
 const MAX_SPARE: usize = 8;
 
-/// A pool of spare interpreters for slow libraries, ordered from least to most recently used.
+/// A pool of spare interpreters for function libraries that are slow to load. The interpreters are
+/// ordered from least to most recently used.
 #[derive(Default)]
 pub(crate) struct InterpreterPool(Mutex<VecDeque<MemoryTrackedInterpreter>>);
 

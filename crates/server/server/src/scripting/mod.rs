@@ -37,7 +37,7 @@ pub(crate) const STACK_SIZE: usize = 8 << 20;
 pub(crate) const MAX_COMPILED_ON_WORKER: usize = 64 << 10;
 
 thread_local! {
-    /// This thread's Lua interpreter. Each thread compiles a script once, when it first needs it.
+    /// This thread's Lua interpreter. A script is compiled once per thread, on first use.
     static INTERPRETER: Cell<Option<MemoryTrackedInterpreter>> = const { Cell::new(None) };
 }
 
@@ -129,8 +129,8 @@ pub(crate) fn with_interpreter<R>(
     let mut current =
         INTERPRETER.take().map_or_else(|| MemoryTrackedInterpreter::new(config), Ok)?;
     let result = current.run(work)?;
-    // Drop an interpreter that has grown large, because a new one is cheaper than one with little
-    // free memory.
+    // Drop an interpreter that has grown large, because creating a new one is cheaper than running
+    // scripts in one that has little free memory.
     if !current.is_oversized() {
         INTERPRETER.set(Some(current));
     }

@@ -18,7 +18,8 @@ const IN_SHARDED_TRANSACTION: CommandError = CommandError::limit(
     "ERR a search reads all shards, and a transaction or a script only one: send it by itself",
 );
 
-/// Builds the context in which a search sees the same writes as an ordinary read would.
+/// Builds the context for a search, ensuring that the search sees the same writes as an ordinary
+/// read would.
 pub(crate) fn prepare_search_call(
     cx: &mut ServerContext<'_, '_>,
     definition: &IndexDefinition,
@@ -45,8 +46,9 @@ pub(crate) fn prepare_search_call(
         shard: (is_replicated && !access.holds_apply_lock()).then_some(queue_id),
         is_loading: match (cx.session.request_origin(), access.read_source()) {
             (RequestOrigin::Server, _) => None,
-            // A dataset replacement does not wait for these searches, so they must check for
-            // incomplete data themselves.
+            // A dataset replacement does not wait for searches that come from another node or read
+            // from a follower. These searches must therefore check for themselves whether the data
+            // is incomplete.
             (RequestOrigin::Node, _) | (_, ReadSource::Follower) => {
                 Some(cx.server().loading.active_flag())
             }

@@ -64,8 +64,8 @@ impl IndexPermissions {
     ) -> CommandResult {
         let before = catalog.clone();
         change(catalog)?;
-        // Reject duplicate names, which would stay hidden and take effect when the first index is
-        // dropped.
+        // Reject a name that another index already uses. The duplicate would be shadowed at first,
+        // and would unexpectedly take effect when the other index is dropped.
         let duplicates = &catalog.ambiguous_names() - &before.ambiguous_names();
         if let Some(name) = duplicates.first().filter(|_| self.user.is_some()) {
             let name = name.escape_ascii();
@@ -85,9 +85,9 @@ impl IndexPermissions {
         Ok(())
     }
 
-    /// Like [`apply_if_permitted`](IndexPermissions::apply_if_permitted), for a command that supplies whole
-    /// catalog entries. The user must also be allowed to run the command that would normally make
-    /// each change.
+    /// Like [`apply_if_permitted`](IndexPermissions::apply_if_permitted), for a command that
+    /// supplies whole catalog entries. The user must also be allowed to run the command that would
+    /// normally make each change.
     pub fn apply_entries_if_permitted(
         &self,
         catalog: &mut Catalog,

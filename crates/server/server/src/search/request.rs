@@ -39,8 +39,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 pub(crate) const MALFORMED: CommandError =
     CommandError::text("ERR a node has sent a malformed part of a search");
 
-/// What a request reads from an index. The handler of each command chooses the operation, because
-/// `rename-command` can change the name that the client sends.
+/// The kind of read that a request performs on a search index. Each command's handler specifies the
+/// operation explicitly. It cannot be derived from the command name, because `rename-command` can
+/// change that name.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IndexOperation {
     Search,
@@ -88,8 +89,8 @@ pub(crate) fn offload_search(
     reply: &mut Reply<'_>,
     answer: impl FnOnce(&SearchRequest, &Arc<Server>, &mut Reply<'_>) -> CommandResult + Send + 'static,
 ) -> CommandResult {
-    // Charge for the copy of the request that waits for a thread, and for the lists built from its
-    // arguments.
+    // Charge the memory budget for the copy of the request that is kept while the search waits for
+    // a thread, and for the lists that are built from the request's arguments.
     let bytes = args.total_bytes() + args.len() * ITEM_MEMORY_OVERHEAD;
     if !cx.server().data.new_memory_charge(cx.session.request_origin()).try_charge(bytes) {
         return Err(NO_MEMORY);
@@ -128,7 +129,8 @@ impl SearchRequest {
         self.call.begin(&server.data, search_defaults(server).timeout)
     }
 
-    /// Parses and begins a search or aggregation. The parsed query counts toward the call's memory.
+    /// Parses and begins a search or aggregation. The memory used by the parsed query is charged to
+    /// the search.
     pub fn parse<'q>(
         &'q self,
         words: Args<'_>,
@@ -140,8 +142,8 @@ impl SearchRequest {
         } else {
             ParsedSearch::parse_search
         };
-        // A query's own `TIMEOUT` is known only after parsing, so the default timeout must not
-        // apply until then.
+        // If the query may have its own `TIMEOUT`, parse it without the default timeout, because
+        // the query's value is known only after parsing.
         let has_own = words.iter().any(|word| word.eq_ignore_ascii_case(b"TIMEOUT"));
         let running = self.call.begin(&server.data, if has_own { 0 } else { defaults.timeout })?;
         let parse = || {
@@ -214,7 +216,8 @@ impl SearchRequest {
     }
 }
 
-/// Permits requests to other shard leaders for as long as the search is still running.
+/// A permit that allows a search to send requests to other shard leaders. It is valid as long as
+/// the search is running.
 pub(crate) struct SearchPermit<'h>(pub &'h dyn SearchHost);
 
 impl WritePermit for SearchPermit<'_> {

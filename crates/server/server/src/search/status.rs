@@ -9,8 +9,8 @@ use aryavarth_settings::Switch;
 
 use crate::server::Server;
 
-/// An index with more unprocessed keys than this counts as still building, as it is after a Raft
-/// snapshot. Backpressure keeps the backlog from ordinary writes far lower.
+/// An index counts as still building if it has more unprocessed keys than this, which happens after
+/// a Raft snapshot is installed. During ordinary writes, backpressure keeps the backlog far lower.
 const MAX_PENDING: usize = 20_000;
 /// An index counts as still building if processing its backlog would take longer than this.
 const MAX_LAG: Duration = Duration::from_secs(10);

@@ -31,7 +31,8 @@ const MAX_UNSENT: usize = 64 << 10;
 pub enum NextPoll {
     /// Serve the connection when its socket reports an event.
     OnEvent,
-    /// Serve the connection at this time on the monotonic clock, which may already have passed.
+    /// Serve the connection when the monotonic clock reaches this time. The time may be in the
+    /// past.
     At(Duration),
     /// The connection must be closed.
     Never,
@@ -97,7 +98,8 @@ impl Connection {
             Ok(length) => self.input.extend_from_slice(&bytes[..length]),
             Err(error) if error.kind() == ErrorKind::Interrupted => {}
             Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
-            // If the handshake has just completed, the rejection can now be sent.
+            // A rejected client cannot be sent its error until the TLS handshake is complete. This
+            // read may have just completed the handshake, so poll again.
             Err(_) if self.is_closing && !self.socket.is_handshaking() => {}
             Err(_) => return Ok(NextPoll::OnEvent),
         }

@@ -4,8 +4,9 @@
 //!  wait ─▶ read the overview ─▶ publish what has changed ─▶ accept ─▶ a turn for each connection
 //! ```
 //!
-//! Every reply is based on a freshly read overview. While clients are connected, the loop also
-//! wakes every [`WATCH_INTERVAL`] to publish events, because nothing signals the expiry of a lease.
+//! Every reply is based on a freshly read overview of the cluster. While clients are connected, the
+//! loop also wakes every [`WATCH_INTERVAL`] to publish events, because nothing signals the expiry
+//! of a lease.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -47,7 +48,8 @@ pub struct EventLoop {
     listeners: Vec<Listener>,
     connections: BTreeMap<Token, Connection>,
     last_token: Token,
-    /// The tokens that must be served even without a new event, and when each becomes due.
+    /// The poll tokens of the sockets that must be served even without a new I/O event, each with
+    /// the time at which it is due.
     due: BTreeMap<Token, Duration>,
     announcer: EventPublisher,
 }

@@ -57,7 +57,8 @@ pub struct Event {
 #[derive(Debug, Default)]
 pub struct EventPublisher {
     overview: ClusterOverview,
-    /// The last master that was up. A new leader may be known briefly before it starts responding.
+    /// The address of the most recent master that was up. This can briefly lag behind the current
+    /// leader, because a new leader may be known before it starts responding.
     master: Option<Address>,
     is_master_down: bool,
 }
@@ -88,8 +89,8 @@ impl EventPublisher {
         let has_switched = self.master.as_ref() != Some(master);
         let of_master = format!("master {name} {}", words(master));
         if has_switched {
-            // The first leader that a node learns of is not announced as a switch, because clients
-            // would reconnect needlessly.
+            // Announce a master switch only if a previous leader was known. Announcing the first
+            // leader that this node learns of would make clients reconnect needlessly.
             if let Some(old) = &self.master {
                 publish(Channel::SwitchMaster, format!("{name} {} {}", words(old), words(master)));
             }
@@ -121,8 +122,8 @@ impl EventPublisher {
     }
 }
 
-/// Returns the channels on which to report an instance: `new` if it is not in `before`, plus any
-/// change in its health.
+/// Returns the channels on which to publish events about the instance `now`. These are the channel
+/// `new` if the instance is not in `before`, and the up or down channel if its health has changed.
 fn changes(before: &[Instance], now: &Instance, new: Channel) -> impl Iterator<Item = Channel> {
     let before = before.iter().find(|before| before.address == now.address);
     let health = match (before.map_or(Health::Up, |before| before.health), now.health) {

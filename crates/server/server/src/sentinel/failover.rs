@@ -47,8 +47,8 @@ impl FailoverHandler {
         self.server.acl.authenticate_digest(user, password.clone()).ok().filter(may_transfer)
     }
 
-    /// Starts a leadership transfer. `change` is the entry to write to the audit log.
-    pub fn begin(&self, change: AuditedCommand) -> Result<Arc<PendingFailover>, &'static str> {
+    /// Starts a leadership transfer. `audit_entry` is the entry to write to the audit log.
+    pub fn begin(&self, audit_entry: AuditedCommand) -> Result<Arc<PendingFailover>, &'static str> {
         const NO_LEADER: &str = "NOGOODSLAVE This node knows no leader: ask another one";
         if self.newest.borrow().upgrade().is_some_and(|it| it.get().is_none()) {
             return Err("INPROG Failover already in progress");
@@ -63,7 +63,10 @@ impl FailoverHandler {
         let result = Arc::clone(&pending);
         tasks::spawn_on(node.runtime_handle(), async move {
             let done = hand_over(&own, &member, from).await;
-            server.diagnostics.event_log().log_admin_command(&change, CommandOutcome::from(&done));
+            server
+                .diagnostics
+                .event_log()
+                .log_admin_command(&audit_entry, CommandOutcome::from(&done));
             result.get_or_init(|| done);
         });
         Ok(pending)

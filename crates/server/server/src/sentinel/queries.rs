@@ -115,9 +115,15 @@ impl<'a> SentinelQueryHandler<'a> {
         self.names.iter().for_each(|name| reply.bulk(name.as_str().as_bytes()));
     }
 
-    /// Handles `INFO [section …]`. `process` contains the process-specific lines of the `server`
-    /// section.
-    pub fn info(self, sections: Args<'_>, process: &str, clients: usize, reply: &mut Reply<'_>) {
+    /// Handles `INFO [section …]`. `process_lines` contains the process-specific lines of the
+    /// `server` section.
+    pub fn info(
+        self,
+        sections: Args<'_>,
+        process_lines: &str,
+        client_count: usize,
+        reply: &mut Reply<'_>,
+    ) {
         let is_wanted = |name: &str| {
             let is = |at| {
                 ["ALL", "DEFAULT", "EVERYTHING", name]
@@ -130,11 +136,11 @@ impl<'a> SentinelQueryHandler<'a> {
         if is_wanted("SERVER") {
             texts.push(format!(
                 "# Server\r\nredis_version:{REDIS_VERSION}\r\naryavarth_version:{VERSION}\r\n\
-                 redis_mode:sentinel\r\n{process}"
+                 redis_mode:sentinel\r\n{process_lines}"
             ));
         }
         if is_wanted("CLIENTS") {
-            texts.push(format!("# Clients\r\nconnected_clients:{clients}\r\n"));
+            texts.push(format!("# Clients\r\nconnected_clients:{client_count}\r\n"));
         }
         if is_wanted("SENTINEL") {
             texts.push(self.sentinel_section());
@@ -162,9 +168,11 @@ impl<'a> SentinelQueryHandler<'a> {
         text
     }
 
-    pub fn resolve_master_name(self, asked: &[u8]) -> Result<&'a str, &'static str> {
+    pub fn resolve_master_name(self, requested_name: &[u8]) -> Result<&'a str, &'static str> {
         let mut names = self.names.iter().map(MasterName::as_str);
-        names.find(|name| name.as_bytes() == asked).ok_or("ERR No such master with that name")
+        names
+            .find(|name| name.as_bytes() == requested_name)
+            .ok_or("ERR No such master with that name")
     }
 
     fn master(self, name: &str) -> Option<Fields> {

@@ -40,7 +40,7 @@ pub struct SentinelContext<'a> {
     pub failed_logins: &'a FailedLoginTracker,
     /// The handler for failover requests, or `None` in tests that have no server.
     pub failovers: Option<&'a FailoverHandler>,
-    /// The lines of `INFO server` about the process.
+    /// The lines in the `INFO server` reply that describe this process.
     pub process: &'a str,
     pub clients: usize,
     /// The current time on the monotonic clock.
@@ -52,7 +52,8 @@ pub struct SentinelContext<'a> {
 pub enum NextAction {
     Continue,
     Close,
-    /// Run the request again at this time, because it is a pending failover or a throttled login.
+    /// Run the request again at this time. Used while a failover is in progress or a login is being
+    /// throttled.
     RepeatAt(Duration),
 }
 
@@ -69,7 +70,8 @@ pub struct Session {
     /// The user name and password digest from the last login.
     credentials: Option<(Box<[u8]>, PasswordDigest)>,
     failover: Option<Arc<PendingFailover>>,
-    /// When to retry the current request, if it must wait. Its error is then suppressed.
+    /// The time at which to retry the current request, if it has to wait. While this is set, the
+    /// request's error is not sent to the client.
     repeat_at: Option<Duration>,
     pub subscriptions: Subscriptions,
 }
@@ -159,8 +161,8 @@ impl Session {
                      QUIT are allowed in this context"
                 ));
             }
-            // Valkey's `COORDINATED` option involves the old leader in the failover, which is
-            // always the case here.
+            // Valkey's `COORDINATED` option makes the old leader take part in the failover. Every
+            // failover works that way here, so the option is accepted and has no effect.
             ("sentinel", 2 | 3)
                 if rest.matches_keyword(0, "FAILOVER")
                     && (rest.len() == 2 || rest.matches_keyword(2, "COORDINATED")) =>

@@ -67,17 +67,17 @@ impl Subscriptions {
 
     /// Handles `UNSUBSCRIBE` and `PUNSUBSCRIBE`. Without names, removes all subscriptions of that
     /// kind.
-    pub fn unsubscribe(&mut self, by: SubscriptionKind, names: Args<'_>, reply: &mut Reply<'_>) {
-        let word = if by == SubscriptionKind::Name { "unsubscribe" } else { "punsubscribe" };
+    pub fn unsubscribe(&mut self, kind: SubscriptionKind, names: Args<'_>, reply: &mut Reply<'_>) {
+        let word = if kind == SubscriptionKind::Name { "unsubscribe" } else { "punsubscribe" };
         let names: Vec<Box<[u8]>> = match names.is_empty() {
-            true => self.0.iter().filter(|it| it.by == by).map(|it| it.name.clone()).collect(),
+            true => self.0.iter().filter(|it| it.by == kind).map(|it| it.name.clone()).collect(),
             false => names.iter().map(Box::from).collect(),
         };
         if names.is_empty() {
             self.confirm(word, None, reply);
         }
         for name in names {
-            self.0.retain(|it| (it.by, &it.name) != (by, &name));
+            self.0.retain(|it| (it.by, &it.name) != (kind, &name));
             self.confirm(word, Some(&name), reply);
         }
     }

@@ -67,7 +67,8 @@ fn a_leader_in_doubt_is_not_named() {
         assert_eq!(named(ClusterView { nodes: silent(), ..view(2) }, authority), None);
         assert_eq!(named(ClusterView { outages: outage(), ..view(2) }, authority), None);
     }
-    // Node 1 receives heartbeats directly, so it ignores the stale outage in the summary.
+    // Node 1 receives heartbeats directly, so it ignores the outdated outage report in the health
+    // summary.
     let leaders = BTreeMap::from([(SHARD, NodeId(2))]);
     let elected = ClusterView { leaders, outages: outage(), ..view(1) };
     assert_eq!(named(elected, follows(2)), Some(7002));

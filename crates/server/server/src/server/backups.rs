@@ -1,5 +1,6 @@
 //! Checks that this server has all the data that a backup is meant to contain. A standalone server
-//! always does, whereas a node may lack shards or lag behind their leaders.
+//! always does, whereas a cluster node may have no replica of some shards, or its replicas may lag
+//! behind their leaders.
 
 use std::path::Path;
 

@@ -38,8 +38,8 @@ impl Server {
         self.jobs.run_in_background(Box::new(|server| {
             let Ok(Some(catalog)) = server.catalog_if_loaded() else { return };
             let indexes = catalog.indexes.values().map(|index| index.access_scope_hash()).collect();
-            // A standalone server keeps the connections of a disabled user, as Redis does, so it
-            // keeps the user's cursors too.
+            // Like Redis, a standalone server keeps the connections of a disabled user open. It
+            // therefore keeps that user's cursors too.
             let is_user = |login: &mut Login| {
                 let user = login.user(&server.acl);
                 user.is_some_and(|user| user.is_enabled() || server.replicated.is_none())

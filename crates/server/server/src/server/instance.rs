@@ -15,17 +15,18 @@ pub struct Instance {
     pub started: Duration,
     /// The generation of the ACL rules at startup.
     pub users_at_start: u64,
-    /// Provides the recorded measurements. It is set by the admin endpoint, which collects them.
+    /// Gives access to the measurements that the admin endpoint has collected. The admin endpoint
+    /// sets this field.
     pub(crate) measurements: OnceLock<Measurements>,
     ports: OnceLock<Vec<String>>,
 }
 
 impl Instance {
-    pub(super) fn new(run_id: String, users_at_start: u64) -> Instance {
+    pub(super) fn new(run_id: String, initial_acl_generation: u64) -> Instance {
         Instance {
             run_id,
             started: clock::monotonic_now(),
-            users_at_start,
+            users_at_start: initial_acl_generation,
             measurements: OnceLock::new(),
             ports: OnceLock::new(),
         }

@@ -1,5 +1,5 @@
-//! Cleans up a closed session's watched keys, subscriptions, queued commands and jobs. Large
-//! amounts are cleaned up in the background, so that the worker can keep serving other clients.
+//! Cleans up a closed session's watched keys, subscriptions, queued commands and jobs. If there are
+//! many, they are cleaned up in the background, so that the worker can keep serving other clients.
 
 use std::sync::Arc;
 
@@ -34,8 +34,8 @@ impl Server {
         }));
     }
 
-    /// Unwatches keys that were [taken](Session::take_watched_keys) from a session. A concurrent write
-    /// may still mark the watch as modified, which is harmless.
+    /// Unwatches keys that were [taken](Session::take_watched_keys) from a session. A concurrent
+    /// write may still mark the watch as modified, which is harmless.
     pub(crate) fn unwatch(&self, watched: (WatchedKeys, WatchFlag)) {
         let mut guard = self.data.queue_guard();
         self.unwatch_with_held_lock(watched, |queue_id, key, flag| {

@@ -68,7 +68,8 @@ impl Server {
         }
     }
 
-    /// Reloads the peer certificates if any of their settings was set, even to the same file.
+    /// Reloads the peer certificates if `CONFIG SET` assigned any of the peer TLS settings, even if
+    /// its value is unchanged.
     fn renew_certificates_of_peers(
         &self,
         changes: &ConfigChanges,
@@ -103,7 +104,8 @@ impl Server {
     }
 }
 
-/// Loads a new client TLS configuration if any TLS setting was set, even to the same file.
+/// Reloads the TLS configuration for clients if `CONFIG SET` assigned any TLS setting, even if its
+/// value is unchanged.
 fn load_tls(changes: &ConfigChanges) -> Result<Option<Arc<ServerConfig>>, RejectedChangeError> {
     if !changes.set.iter().any(|name| TLS.contains(name)) {
         return Ok(None);

@@ -40,13 +40,13 @@ impl Server {
         if self.replicated.is_some() { UserSaveScope::InForce } else { UserSaveScope::Own }
     }
 
-    /// Closes the connections of deleted users, except for the client `spared`.
-    pub(crate) fn disconnect_deleted_users(&self, spared: Option<ClientId>) {
+    /// Closes the connections of deleted users, except for the client `exempt_client`.
+    pub(crate) fn disconnect_deleted_users(&self, exempt_client: Option<ClientId>) {
         let names = self.acl.usernames();
         let is_user = |name: &str| names.iter().any(|known| String::from_utf8_lossy(known) == name);
         for client in self.clients.all() {
             let orphan = !is_user(&client.names().user);
-            if orphan && Some(client.id()) != spared {
+            if orphan && Some(client.id()) != exempt_client {
                 self.workers.kill_client(&client);
             }
         }

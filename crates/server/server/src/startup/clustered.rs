@@ -50,7 +50,7 @@ impl NodeBuilder {
     }
 
     /// Starts the node.
-    pub fn start(self, server: &Arc<Server>, start: StartupMode) -> Result<(), NodeError> {
+    pub fn start(self, server: &Arc<Server>, mode: StartupMode) -> Result<(), NodeError> {
         let Some(cluster) = &server.cluster else { return Ok(()) };
         self.runtime.spawn(complete_committed_batches(
             self.completion_task,
@@ -61,7 +61,7 @@ impl NodeBuilder {
         let parts =
             (cluster.store.clone(), Arc::clone(&cluster.shards), Arc::clone(&cluster.views));
         let host = Arc::new(ServerHost(Arc::downgrade(server)));
-        let node = ClusterNode::start(self.runtime, self.options, parts, host, start)?;
+        let node = ClusterNode::start(self.runtime, self.options, parts, host, mode)?;
         // This cannot fail, because the node is started only once.
         let _ = cluster.node.set(node);
         Ok(())
@@ -83,8 +83,8 @@ pub(super) fn apply_join_setting(
             "it excludes --init: found the cluster with `aryavarth cluster init`".to_owned();
         return Err(NodeError::Setting { setting: "join", detail });
     }
-    // A single name is not treated as the full member list, because it may be a service name that
-    // resolves to any node.
+    // If `join` lists only one address, do not treat it as the complete member list. It may be a
+    // service name that can resolve to any node.
     let own = config.peer_address.map(|own| own.to_string());
     Ok(match nodes.len() == 1 && nodes.first() != own.as_ref() {
         true => StartupMode::Join { member: nodes.remove(0) },

@@ -16,13 +16,14 @@ use crate::proxy::replicated::ReplicatedServerState;
 use crate::proxy::unblock_forwarded_commands;
 use crate::server::Server;
 
-/// How long the node must receive no requests before all clients are assumed to have moved.
-/// `DEPARTURE` bounds the total wait.
+/// If the node receives no requests for this long, all clients are assumed to have moved to other
+/// nodes. `DEPARTURE` bounds the total wait.
 const SILENCE: Duration = Duration::from_millis(50);
 const DEPARTURE: Duration = Duration::from_millis(500);
 
-/// Keeps serving clients until they have switched to the new leaders of this node's shards. A
-/// client that is disconnected mid-request cannot know whether the request was executed.
+/// Keeps serving clients until they have switched to the new leaders of this node's shards. This
+/// avoids disconnecting a client in the middle of a request, in which case it could not know
+/// whether the request was executed.
 pub(crate) fn await_client_migration(cluster: Option<&ClusterHandle>, stats: &Stats) {
     if !has_handed_over(cluster) {
         return;
@@ -39,8 +40,8 @@ pub(crate) fn await_client_migration(cluster: Option<&ClusterHandle>, stats: &St
     }
 }
 
-/// Unblocks the forwarded commands that are waiting for keys on other nodes. This repeats until the
-/// node stops, because a command may still be in transit.
+/// Unblocks the forwarded commands that are waiting for keys on other nodes. The unblock request is
+/// repeated until this node stops, because a forwarded command may still be in transit.
 pub(crate) fn unblock_all_forwarded(server: &Server) {
     let Some(cluster) = server.sharded_cluster() else {
         return;

@@ -38,7 +38,8 @@ struct Known {
     checked: Duration,
 }
 
-/// When a certificate file stops being usable, as determined by its most relevant certificate.
+/// The expiry status of a certificate file. If the file contains several certificates, this
+/// describes the one that determines when the file stops being usable.
 #[derive(Clone, Debug)]
 pub struct CertificateExpiry {
     pub path: PathBuf,

@@ -40,7 +40,7 @@ pub(crate) struct TransientDisk {
 struct State {
     files: BTreeMap<PathBuf, Arc<TransientFile>>,
     attempt: Option<Arc<CopyAttempt>>,
-    /// The lock on the real folder, held once it has been claimed.
+    /// The lock on the folder on the real disk, or `None` until that folder has been claimed.
     lock: Option<Box<dyn DiskLock>>,
 }
 
@@ -57,15 +57,26 @@ impl State {
 
 impl TransientDisk {
     /// Creates a transient disk for a store in `directory`, which must be an absolute path.
-    pub fn new(real: Arc<dyn Disk>, directory: &Path, place: TransientLocation) -> TransientDisk {
+    pub fn new(
+        real_disk: Arc<dyn Disk>,
+        directory: &Path,
+        location: TransientLocation,
+    ) -> TransientDisk {
         let folder = directory.join(SEGMENTS);
         let directory = directory.to_owned();
-        let BudgetedStorage { disk: real, files: memory } = match &place {
-            TransientLocation::Volume(volume) => BudgetedStorage::in_directory(real, volume),
-            TransientLocation::Memory => BudgetedStorage::unlimited(real),
+        let BudgetedStorage { disk: real_disk, files: memory } = match &location {
+            TransientLocation::Volume(volume) => BudgetedStorage::in_directory(real_disk, volume),
+            TransientLocation::Memory => BudgetedStorage::unlimited(real_disk),
         };
         memory.enable_heap_files();
-        TransientDisk { real, memory, directory, folder, place, state: Mutex::default() }
+        TransientDisk {
+            real: real_disk,
+            memory,
+            directory,
+            folder,
+            place: location,
+            state: Mutex::default(),
+        }
     }
 
     /// Returns this disk together with the accounting for its files in memory.
@@ -103,13 +114,13 @@ impl TransientDisk {
         Ok(())
     }
 
-    /// Copies all files into the [claimed](Self::create_and_lock_directory) folder while writes continue. On
-    /// success, this disk behaves like the real one from then on. A crash during the copy leaves an
-    /// incomplete store in the folder.
+    /// Copies all files into the [claimed](Self::create_and_lock_directory) folder while writes
+    /// continue. On success, this disk behaves like the real one from then on. A crash during the
+    /// copy leaves an incomplete store in the folder.
     ///
     /// # Errors
-    /// Fails on an I/O error or if `proceed` fails. The store then remains transient.
-    pub fn copy_files(&self, proceed: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
+    /// Fails on an I/O error or if `check_may_continue` fails. The store then remains transient.
+    pub fn copy_files(&self, check_may_continue: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
         let attempt = Arc::<CopyAttempt>::default();
         let mut state = self.state.lock();
         state.attempt = Some(Arc::clone(&attempt));
@@ -120,7 +131,7 @@ impl TransientDisk {
         }
         let files: Vec<_> = state.files.values().cloned().collect();
         drop(state);
-        files.into_iter().try_for_each(|file| file.backfill_copy(proceed))?;
+        files.into_iter().try_for_each(|file| file.backfill_copy(check_may_continue))?;
         attempt.record_result(self.real.sync_directory(&self.folder))?;
         let mut state = self.state.lock();
         attempt.finish()?;
@@ -129,7 +140,8 @@ impl TransientDisk {
         Ok(())
     }
 
-    /// Deletes the [claimed](Self::create_and_lock_directory) folder, unless the store has become durable.
+    /// Deletes the [claimed](Self::create_and_lock_directory) folder, unless the store has become
+    /// durable.
     pub fn remove_unused_directory(&self) -> io::Result<()> {
         let mut state = self.state.lock();
         if state.is_durable() {

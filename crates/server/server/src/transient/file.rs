@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use aryavarth::disk::{Access, Disk, DiskFile};
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 
-/// Number of bytes copied per acquisition of the lock, during which writers are blocked.
+/// Number of bytes copied each time the lock is taken. Writers are blocked while the lock is held.
 const CHUNK: u64 = 128 << 10;
 
 /// One attempt to copy all files of a store.
@@ -28,10 +28,11 @@ pub(super) struct CopyAttempt {
 }
 
 impl CopyAttempt {
-    /// Handles the result of an operation on the copies. An error is returned if the store is
-    /// already durable, and is otherwise saved to fail this attempt.
-    pub fn record_result(&self, step: io::Result<()>) -> io::Result<()> {
-        let Err(error) = step else { return Ok(()) };
+    /// Handles the result of an operation on the file copies. If the attempt has already succeeded
+    /// and the store is durable, an error is returned to the caller. Otherwise, the error is saved
+    /// and later makes the attempt fail.
+    pub fn record_result(&self, result: io::Result<()>) -> io::Result<()> {
+        let Err(error) = result else { return Ok(()) };
         let mut first = self.error.lock();
         if self.has_succeeded() {
             return Err(error);
@@ -40,7 +41,8 @@ impl CopyAttempt {
         Ok(())
     }
 
-    /// Makes the copies authoritative, unless an operation on them has failed.
+    /// Completes the attempt, so that the copied files take the place of the original ones. Fails
+    /// if any operation on the copies has failed.
     pub fn finish(&self) -> io::Result<()> {
         let mut first = self.error.lock();
         first.take().map_or(Ok(()), Err)?;
@@ -90,13 +92,15 @@ impl TransientFile {
         Ok(())
     }
 
-    /// Backfills the copy with the existing content and syncs it. Stops as soon as `proceed` fails.
-    pub fn backfill_copy(&self, proceed: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
+    /// Writes the file's existing contents to its durable copy, and syncs the copy. Stops as soon
+    /// as `check_may_continue` returns an error.
+    pub fn backfill_copy(&self, check_may_continue: &dyn Fn() -> io::Result<()>) -> io::Result<()> {
         let chunk = |offset: u64| self.length().saturating_sub(offset).min(CHUNK) as usize;
         for offset in (0..self.length()).step_by(CHUNK as usize) {
-            proceed()?;
-            // Read the chunk once without the lock, so that writers do not wait for the device. Any
-            // error is reported by the second read.
+            check_may_continue()?;
+            // Read the chunk once before taking the lock, to bring it into the cache. The second
+            // read, under the lock, then does not make writers wait for the disk. That read also
+            // reports any error.
             let _ = self.original.read_copy(offset, chunk(offset));
             let locked = self.copy.write();
             if let (Some(copy), length @ 1..) = (locked.as_ref(), chunk(offset)) {
@@ -113,8 +117,8 @@ impl TransientFile {
 
     fn change(&self, change: impl Fn(&dyn DiskFile) -> io::Result<()>) -> io::Result<()> {
         let copy = self.copy.read();
-        // Change the copy first, so that the store sees an unchanged file if the copy's volume is
-        // full.
+        // Apply the change to the durable copy first. If that fails because its volume is full, the
+        // original file, which the store reads, is left unchanged.
         if let Some(copy) = copy.as_ref() {
             copy.attempt.record_result(change(&*copy.file))?;
         }

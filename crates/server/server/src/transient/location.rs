@@ -1,5 +1,5 @@
-//! Chooses where a transient store keeps its files: on the first writable volume, or in memory if
-//! there is none or while it is full.
+//! Chooses where a transient store keeps its files. It uses the first writable volume, and falls
+//! back to memory if no volume is writable or while that volume is full.
 
 use std::fmt;
 use std::io;
@@ -47,7 +47,8 @@ impl TransientLocation {
         Ok(Arc::new(in_memory))
     }
 
-    /// Returns the bytes by which the files can grow, on the volume and in memory together.
+    /// Returns the number of bytes by which the files can still grow, counting both free space on
+    /// the volume and free memory.
     pub(super) fn free_space(&self, disk: &dyn Disk, memory: &MemoryFiles) -> u64 {
         let on_volume = match self {
             // Free space on a tmpfs is already counted as memory.

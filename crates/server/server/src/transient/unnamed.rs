@@ -1,4 +1,4 @@
-//! A file without a name, which continues in memory when its volume is full.
+//! An anonymous file that overflows into memory when its volume is full.
 //!
 //! ```text
 //!  offset   0 ──────────────────── length of the head ──────────── length
@@ -6,8 +6,8 @@
 //! ```
 //!
 //! The head grows only while the tail is empty, so a byte never moves once it is allocated, and
-//! nothing is copied when the volume fills. Each new file tries the volume again. Compaction
-//! therefore returns the data to the volume after space has been freed there.
+//! nothing is copied when the volume fills. Every new file first tries to use the volume.
+//! Compaction writes new files, so it moves the data back to the volume once space is available.
 
 use std::borrow::Cow;
 use std::io::{self, ErrorKind};

@@ -28,8 +28,8 @@ const ACCEPTED_AT_ONCE: usize = 256;
 /// The listeners of a worker.
 pub(super) struct Acceptor {
     listeners: Vec<Listener>,
-    /// Listeners on which an accept has failed. They must be retried, because no new event reports
-    /// their pending connections.
+    /// Listeners on which an accept has failed. They must be retried, because the connections that
+    /// are already pending will not trigger another readiness event.
     failed: BTreeSet<usize>,
 }
 
@@ -65,7 +65,8 @@ impl Acceptor {
                 }
             }
         }
-        // Schedule another pass, because no new event will report any remaining connections.
+        // Schedule another pass, because connections that are still waiting to be accepted will not
+        // trigger a new readiness event.
         connections.handle.send(WorkerMessage::Resume);
     }
 
@@ -149,8 +150,9 @@ impl Connections {
             self.handle.connection_count().fetch_sub(1, Ordering::Relaxed);
             return None;
         }
-        // Close a connection that was accepted just before shutdown began. Calls from other nodes
-        // close on their own once answered.
+        // Close a connection that was accepted just before shutdown began. Connections that carry
+        // requests from other nodes are exempt, because they close automatically once the requests
+        // are answered.
         let closing = self.stopping.is_some() && !matches!(origin, ConnectionOrigin::Node(_));
         let choice = ClientIdAssignment { kept, node: self.server.data.replicated_node_id() };
         let client = self.server.clients.register(choice, origin, socket.fd(), self.number);
@@ -170,8 +172,8 @@ impl Connections {
         }
         if self.server.replicated.is_some()
             && self.server.config.snapshot().replica_reads == ReplicaReads::Local
-            // On `forward-port` the node reports itself as the master, so reads there must not be
-            // stale.
+            // The node reports itself as the master to clients of `forward-port`, so those clients
+            // must not get stale reads.
             && !session.client().flags().is_forward_port_client()
             && !matches!(session.client().origin(), ConnectionOrigin::Node(_))
         {

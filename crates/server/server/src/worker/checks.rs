@@ -14,7 +14,7 @@ const GRACE: Duration = Duration::from_secs(10);
 /// Idle time after which a half-closed client is considered gone, even if replies are still
 /// pending.
 const GONE: Duration = Duration::from_secs(60);
-/// Idle time after which a half-closed client is considered gone while a job is running for it.
+/// Idle time after which a half-closed client that is waiting for a job is considered disconnected.
 const JOB_GONE: Duration = Duration::from_secs(10);
 
 impl Connections {
@@ -47,8 +47,9 @@ impl Connections {
             let unknown = connection.is_unauthenticated()
                 && auth_timeout.is_some_and(|limit| connection.session.age(now) >= limit);
             let left = connection.half_closed && connection.client().idle_time() >= GRACE;
-            // A half-closed client may still want its replies, but the wait must be bounded because
-            // a command such as `WAIT` may never finish.
+            // A client that has half-closed its connection may still be waiting for replies. Keep
+            // the connection open, but only for a limited time, because a command such as `WAIT`
+            // may never finish.
             let grace =
                 if connection.blocked_on == Some(WaitCondition::Job) { JOB_GONE } else { GONE };
             let job = (connection.blocked_on == Some(WaitCondition::Job))
@@ -59,8 +60,8 @@ impl Connections {
                 && connection.blocked_on != Some(WaitCondition::Output)
                 && connection.client().idle_time() >= grace
                 || job.is_some() && connection.socket.is_abandoned();
-            // A writing job continues without its client. The connection is kept so that the job
-            // can still be killed.
+            // A job that may write keeps running after its client has disconnected. Keep the
+            // connection in that case, so that the job can still be killed.
             let gone = has_left && !job.is_some_and(|job| job.may_write);
             let revoked = job.is_some_and(|job| {
                 is_job_permission_revoked(&self.server.acl, &connection.session, job)

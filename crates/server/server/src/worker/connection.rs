@@ -26,8 +26,8 @@ pub(super) const READ_SIZE: usize = 64 << 10;
 /// Bytes per socket read before a client has authenticated. This is small because an incomplete
 /// request stays in memory until the rest arrives.
 const UNAUTHENTICATED_READ_SIZE: usize = 4 << 10;
-/// How long a client whose reply overflowed may go without reading its earlier replies before it is
-/// disconnected.
+/// After one of a client's replies has exceeded the output limit, the client may still read its
+/// earlier replies. It is disconnected if it reads nothing for this long.
 const LAST_REPLIES: Duration = Duration::from_secs(2);
 /// Maximum bytes per socket write. Writing a megabyte can take 17 ms if the kernel has to wait for
 /// memory.
@@ -43,8 +43,8 @@ const REFILLED_BELOW: usize = 128 << 10;
 /// Maximum bytes of input buffered for an unauthenticated client.
 pub(super) const MAX_UNAUTHENTICATED_INPUT: usize = 20 << 10;
 /// An unauthenticated client's tunnel is closed once this many bytes of replies have been sent
-/// through it. The follower cannot tell that the login failed, so it would otherwise keep buffering
-/// the replies.
+/// through it. The follower at the other end of the tunnel cannot tell that the login failed, so it
+/// would otherwise keep buffering the replies.
 const MAX_UNKNOWN_TUNNELLED: u64 = 16 << 10;
 
 pub(super) struct Connection {
@@ -55,7 +55,8 @@ pub(super) struct Connection {
     pub input: Vec<u8>,
     /// Number of bytes of `input` that have already been sent through the tunnel.
     pub input_passed: usize,
-    /// Whether `input` may contain whole requests. Nothing more is read before they are evaluated.
+    /// Whether `input` may still contain complete requests. The socket is not read again until they
+    /// have been evaluated.
     pub is_behind: bool,
     pub output: OutputBuffer,
     /// What the connection waits for before its next request is evaluated.
@@ -65,7 +66,8 @@ pub(super) struct Connection {
     pub postponed_job: Option<Box<PreparedJob>>,
     pub held_invalidations: DeferredInvalidations,
     pub held_messages: DeferredMessages,
-    /// Whether the socket may have more bytes without another event.
+    /// Whether the socket may have more bytes to read, for which no new readiness event would
+    /// arrive.
     pub readable: bool,
     /// Whether the socket accepted all bytes of the last write.
     pub writable: bool,
@@ -74,10 +76,10 @@ pub(super) struct Connection {
     pub recent_turns: RecentServiceTimes,
     /// Whether the connection is on the worker's list of those waiting for batches to complete.
     pub awaits: bool,
-    /// Whether the connection is on the worker's list of those with messages to send.
+    /// Whether this connection is on the worker's list of connections that have messages to send.
     pub has_messages: bool,
-    /// Whether the client has closed its side, possibly with unread bytes remaining. No further
-    /// event will report this.
+    /// Whether the client has closed its side of the connection. The socket may still contain
+    /// unread bytes. The flag is needed because no later I/O event will report the close again.
     pub peer_closed: bool,
     /// Whether the end of the client's input has been read. The connection closes after the last
     /// reply.
@@ -174,7 +176,7 @@ impl Connection {
         tracing::debug!(client = client.id().0, address, reason, "client disconnected");
     }
 
-    /// Reads into `into`, and updates `readable`.
+    /// Reads from the socket into the given buffer, and updates the `readable` flag.
     pub fn read(&mut self, into: &mut [u8]) -> ReadOutcome {
         let read = self.socket.read(into);
         if self.socket.has_buffered_output().is_some() {
@@ -371,8 +373,8 @@ impl Connection {
         stalled_for.is_some_and(|time| time >= most).then_some("nothing is taken")
     }
 
-    /// Returns how long the client has read nothing while the server is waiting for it to. Time
-    /// that replies spend waiting for the disk does not count.
+    /// Returns how long the server has been waiting for the client to read any of its pending
+    /// output. Time that replies spend waiting for the disk does not count.
     fn stalled_for(&mut self, now: Duration) -> Option<Duration> {
         let sent = self.client().traffic().sent;
         let same = self.stalled.filter(|stall| stall.sent == sent);
@@ -401,8 +403,8 @@ impl Connection {
         self.session.needs_login() || self.socket.is_handshaking()
     }
 
-    /// Frees the memory that the decoder retains from an earlier request with many arguments. Any
-    /// short incomplete request is then parsed again.
+    /// Frees the memory that the decoder retains from an earlier request with many arguments. If a
+    /// short request has been partially parsed, it is parsed again from the start.
     pub fn shrink_decoder(&mut self) {
         if self.input.len() <= 2 * READ_SIZE {
             self.decoder = Decoder::default();
@@ -514,9 +516,9 @@ impl Connection {
 /// Returns how much to grow a full input buffer that holds `have` bytes and needs `missing` more to
 /// complete its last argument.
 ///
-/// Doubling would use too much memory for a large request. The final step is sized to the end of
-/// the argument, so that packet sizes do not determine whether a large argument fits into the
-/// client memory limit.
+/// Doubling would use too much memory for a large request. The last increase is based on the number
+/// of bytes still missing. The buffer's final size is then the same however the data arrived, so
+/// packet sizes do not affect whether a large argument fits within the client memory limit.
 fn growth(have: usize, missing: usize) -> usize {
     if (have / 8..have / 2).contains(&missing) { missing + READ_SIZE } else { have / 4 }
 }

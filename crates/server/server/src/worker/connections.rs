@@ -48,9 +48,14 @@ pub(super) struct Connections {
 }
 
 impl Connections {
-    pub fn new(number: usize, server: Arc<Server>, poll: Poll, handle: Arc<WorkerHandle>) -> Self {
+    pub fn new(
+        worker_index: usize,
+        server: Arc<Server>,
+        poll: Poll,
+        handle: Arc<WorkerHandle>,
+    ) -> Self {
         Connections {
-            number,
+            number: worker_index,
             server,
             handle,
             poll,
@@ -132,8 +137,8 @@ impl Connections {
         self.send_up_to(EARLY_SEND_THRESHOLD, token, now);
     }
 
-    /// Sends a large output. This can take milliseconds, so the caller must recheck its time slice
-    /// afterwards.
+    /// Sends a large amount of buffered output to a client. This can take milliseconds, so the
+    /// caller must check afterwards whether its time slice has run out.
     pub fn send_large_output(&mut self, token: usize) {
         self.send_up_to(SENT_AT_ONCE, token, clock::monotonic_now());
     }
@@ -204,8 +209,8 @@ impl Connections {
         }
         let connection = &mut self.slab[token];
         // In a cluster, keep the socket open until its replies have been transmitted. Every
-        // leadership transfer closes connections that are still active, whose last replies could
-        // otherwise be lost.
+        // leadership transfer closes connections that are still in use, and closing their sockets
+        // immediately could lose their last replies.
         let finished = connection.is_finished()
             && !(self.server.cluster.is_some() && connection.needs_lingering_close());
         if finished {
@@ -257,7 +262,8 @@ impl Connections {
         }
     }
 
-    /// Sends the messages queued in this round, for about one [`STEP`].
+    /// Sends the messages that were queued in this iteration of the event loop. Stops after running
+    /// for about [`STEP`].
     pub fn send_messages(&mut self) {
         if self.receivers.is_empty() {
             return;
@@ -286,8 +292,8 @@ impl Connections {
         Some(key_wait)
     }
 
-    /// Clears a connection's wait for keys without touching the wait queues, as is appropriate once
-    /// its command has been served.
+    /// Ends a connection's wait for keys and returns the wait's state. This does not remove the
+    /// connection from the wait queues, which is unnecessary once its command has been served.
     pub fn take_key_wait(&mut self, token: usize) -> Option<BlockedOnKeys> {
         let key_wait = self.slab[token].session.end_key_wait()?;
         if let Some(moment) = key_wait.waiter.until {

@@ -26,8 +26,8 @@ use crate::dispatch::WaitCondition;
 const AT_ONCE: usize = 64;
 /// Capacity that the delivery queue retains when it is empty.
 const KEPT: usize = 4096;
-/// If the held invalidations exceed this many bytes, they are replaced by a single invalidation of
-/// all keys.
+/// Maximum size in bytes of the invalidation messages that are being held back. Above this size,
+/// they are replaced by a single message that invalidates all keys.
 const MAX_HELD: usize = 16 << 10;
 
 /// Messages that the worker has received but not yet delivered to its clients.
@@ -41,7 +41,8 @@ pub(super) struct DeliveryQueue {
 }
 
 impl DeliveryQueue {
-    /// Appends messages to their recipients' outputs, for about one [`STEP`].
+    /// Appends queued messages to their recipients' output buffers. Stops after running for about
+    /// [`STEP`].
     pub fn deliver(&mut self, connections: &mut Connections) {
         if self.queue.is_empty() {
             return;
@@ -138,8 +139,8 @@ fn deliver_to(
     write(content, protocol, &mut connection.output, receivers);
 }
 
-/// Messages that are held while a transaction on another thread has borrowed the client's
-/// subscriptions.
+/// Messages whose delivery is postponed because the client's subscription state is in use by a
+/// transaction running on another thread.
 #[derive(Default)]
 pub(crate) struct DeferredMessages {
     contents: Vec<PushContent>,
@@ -178,7 +179,8 @@ impl DeferredInvalidations {
     }
 }
 
-/// Appends a message to the output of one of `receivers` clients.
+/// Appends a push message to one client's output buffer. `receivers` is the total number of clients
+/// that receive the message.
 fn write(content: &PushContent, protocol: Protocol, output: &mut OutputBuffer, receivers: usize) {
     let mut reply = Reply::new(output.buffer(), protocol);
     match content {

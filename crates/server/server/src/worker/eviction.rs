@@ -66,7 +66,8 @@ impl Connections {
     /// Frees the buffers of a connection that was killed.
     pub(super) fn free_killed_connection(&mut self, token: usize) {
         self.slab[token].discard_and_close();
-        // The total shrinks, so this evicts no other client.
+        // This only lowers the total client memory, so it cannot cause another client to be
+        // evicted.
         self.update_memory_usage(token);
         self.mark_ready(token);
     }

@@ -23,8 +23,8 @@ const STATE_CHANGED: &str = "UNBLOCKED the server has become a replica, or repla
 const STOPPING: &str = "TRYAGAIN The node is stopping; nothing was written";
 
 impl Worker {
-    /// Replies to blocked clients whose deadline has passed, or reruns their commands, for about
-    /// one [`STEP`].
+    /// Handles blocked clients whose deadline has passed, either by replying to them or by
+    /// rerunning their commands. Stops after running for about [`STEP`].
     pub(super) fn expire_key_waits(&mut self, now: Duration) {
         while let Some((moment, token)) = self.connections.key_deadlines.first().copied()
             && moment <= now
@@ -116,7 +116,7 @@ impl Worker {
         self.connections.resume(token);
     }
 
-    /// Serves the commands that wait for keys that another thread has written.
+    /// Serves blocked commands after another thread has written the keys they are waiting for.
     pub(super) fn serve_waiters(&mut self, queue_id: QueueId) {
         let mut turn = RequestExecutor::new(
             &self.server,

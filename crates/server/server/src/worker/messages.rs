@@ -110,7 +110,8 @@ impl Worker {
         self.connections.take_key_wait(token);
         let connection = &mut self.connections.slab[token];
         connection.client().end_replica_wait();
-        // A transaction's replies have already been validated individually.
+        // The reply to a transaction is not validated below, because the replies to its commands
+        // have already been validated individually.
         let is_transaction = connection.session.reclaim_shared_state();
         // Check the flag directly, because a job cancelled by a kill may finish before the kill
         // message arrives.
@@ -136,8 +137,9 @@ impl Worker {
         if connection.blocked_on == Some(WaitCondition::Leader)
             && ErrorKind::from_reply(&done.reply) == Some(ErrorKind::OutcomeUnknown)
         {
-            // Close the connection instead of replying, because queue consumers reconnect after
-            // losing a server but may exit on an error.
+            // Close the connection instead of sending the error. Clients that consume a job queue
+            // reconnect when they lose their connection, but may exit when they receive an error
+            // reply.
             connection.session.close();
             done.reply.clear();
         }

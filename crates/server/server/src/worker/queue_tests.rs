@@ -70,8 +70,8 @@ impl CompletionThread {
     }
 }
 
-/// Creates a threadless server with two queues, chosen by whether a key's first byte is even or
-/// odd.
+/// Creates a server with two write queues, without starting its threads. Keys are assigned to a
+/// queue according to whether their first byte is even or odd.
 fn server(sky: &InFlightBatches) -> Arc<Server> {
     let mut config = Config::default();
     config.dir = PathBuf::from("/store");

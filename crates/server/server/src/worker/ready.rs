@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use super::STEP;
 
-/// How many connections left over from earlier event loop iterations are served for each connection
-/// that has just become ready.
+/// For every newly ready connection, the worker also serves this many connections that are still
+/// waiting from earlier iterations of the event loop.
 const LEFT_FOR_EACH_NEW: usize = 4;
 
 /// Selects which ready queue a connection goes into, based on how expensive it is to serve.
@@ -34,7 +34,7 @@ pub(super) enum SchedulingClass {
 /// Tracks how long it has recently taken to serve a connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RecentServiceTimes {
-    /// How many more times the connection may be slow to serve before it is classified as heavy.
+    /// Number of further slow turns after which the connection is classified as heavy.
     credit: u8,
 }
 
@@ -43,8 +43,8 @@ impl RecentServiceTimes {
     /// classified as heavy. Once is not enough, because the thread may have been preempted.
     const MAX_CREDIT: u8 = 2;
 
-    pub fn add(&mut self, turn: Duration) {
-        self.credit = if turn < STEP {
+    pub fn add(&mut self, service_time: Duration) {
+        self.credit = if service_time < STEP {
             (self.credit + 1).min(RecentServiceTimes::MAX_CREDIT)
         } else {
             self.credit.saturating_sub(1)
@@ -67,8 +67,8 @@ impl ReadyConnections {
         self.light.is_empty() && self.heavy.is_empty()
     }
 
-    pub fn queue(&mut self, weight: SchedulingClass) -> &mut ReadyQueue {
-        match weight {
+    pub fn queue(&mut self, class: SchedulingClass) -> &mut ReadyQueue {
+        match class {
             SchedulingClass::Light => &mut self.light,
             SchedulingClass::Heavy => &mut self.heavy,
         }
@@ -112,17 +112,17 @@ impl ReadyQueue {
 
     /// Requeues the connections that were not served in this event loop iteration, ahead of the
     /// ones that were partly served.
-    pub fn requeue_unserved(&mut self, rest: Vec<usize>) {
-        let served = std::mem::replace(&mut self.tokens, rest);
+    pub fn requeue_unserved(&mut self, unserved_tokens: Vec<usize>) {
+        let served = std::mem::replace(&mut self.tokens, unserved_tokens);
         self.tokens.extend(served);
         self.left = self.tokens.len();
     }
 
     /// Reuses the allocation of a vector that was [taken](ReadyQueue::take_all) from this queue.
-    pub fn recycle_buffer(&mut self, mut taken: Vec<usize>) {
+    pub fn recycle_buffer(&mut self, mut buffer: Vec<usize>) {
         if self.tokens.is_empty() {
-            taken.clear();
-            self.tokens = taken;
+            buffer.clear();
+            self.tokens = buffer;
         }
     }
 }
@@ -157,7 +157,8 @@ mod tests {
         let second = ready.take_all();
         assert_eq!(second, [100, 8, 9, 10, 11, 101, 12, 13, 14, 15, 16, 17, 18, 19, 1]);
         assert!(ready.is_empty());
-        // Now there are more new connections than groups of leftover ones.
+        // In this case, the newly ready connections outnumber the groups of connections left over
+        // from the previous round.
         ready.requeue_unserved(vec![1, 2, 3, 4, 5]);
         (10..14).for_each(|token| ready.push(token));
         assert_eq!(ready.take_all(), [10, 1, 2, 3, 4, 11, 5, 12, 13]);

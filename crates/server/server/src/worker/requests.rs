@@ -10,8 +10,8 @@ use crate::dispatch::{ConnectionAction, WaitCondition, fetch};
 use crate::jobs::PendingFetches;
 use crate::run::RequestExecutor;
 
-/// Bytes of replies and published messages that one connection may produce before the worker moves
-/// on to others.
+/// Maximum bytes of replies and published messages that one connection may produce before the
+/// worker moves on to other connections.
 const REPLIED_AT_ONCE: usize = 1 << 20;
 /// Maximum number of requests that are parsed before the first of them is evaluated.
 const AHEAD: usize = 16;
@@ -82,7 +82,8 @@ pub(super) fn evaluate(
                     );
                 }
                 connection.postponed_job = turn.postponed_job.take();
-                // Once the fetch is queued, the connection waits for it like for any other job.
+                // Once the disk fetch is queued, the connection waits for it as it would for any
+                // other job.
                 connection.blocked_on =
                     Some(if wait == WaitCondition::Disk { WaitCondition::Job } else { wait });
                 connection.decoder.restart();
@@ -97,7 +98,7 @@ pub(super) fn evaluate(
                 return used;
             }
             if connection.output.queued_bytes().saturating_sub(start) > REPLIED_AT_ONCE {
-                // Other connections are served before the next request.
+                // Give other connections a turn before running this connection's next request.
                 connection.readable = true;
                 connection.decoder.restart();
                 return used;

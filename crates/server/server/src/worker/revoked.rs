@@ -35,8 +35,8 @@ impl Connections {
             // under which the job was admitted.
             let is_job_lost =
                 job.flatten().is_some_and(|job| is_job_permission_revoked(acl, session, job));
-            // Only direct clients' credentials are rechecked, because another node authenticated
-            // all other senders.
+            // Recheck credentials only for clients that are connected directly to this node. All
+            // other senders were authenticated by another node.
             let must_end = session.refresh_user(acl).is_none()
                 || session.request_origin() == RequestOrigin::Client
                     && is_login_revoked(
@@ -61,7 +61,8 @@ pub(super) fn is_job_permission_revoked(
     session: &Session,
     job: JobDescription,
 ) -> bool {
-    // The session still holds the rules under which the job was admitted, or more permissive ones.
+    // The session's cached user still has the ACL rules under which the job was admitted, or more
+    // permissive ones.
     let admitted = session.user();
     let mut login = session.current_login().clone();
     let is_kept = |user: &Arc<User>| {
@@ -72,8 +73,8 @@ pub(super) fn is_job_permission_revoked(
         && !login.user(acl).is_some_and(is_kept)
 }
 
-/// Returns whether the client is receiving a stream, such as `MONITOR`, that it is no longer
-/// permitted to.
+/// Returns whether the client has lost the permission for a stream that it is still receiving, such
+/// as the output of `MONITOR`.
 fn has_lost_stream(session: &Session) -> bool {
     let may_run_any = |special: SpecialCommand| {
         registry::all().filter(|command| command.special == special).any(|command| {

@@ -26,11 +26,13 @@ const AT_ONCE: usize = 64;
 pub(super) struct SubscriptionCheck {
     /// The ACL generation against which permissions were last checked.
     generation: u64,
-    /// Whether this pass must check permissions as well as shard leadership.
+    /// Whether the ACL rules have changed. If so, this pass must check the permissions for each
+    /// subscription in addition to shard leadership.
     has_new_rules: bool,
     /// The connections that have not been fully checked yet.
     tokens: Vec<usize>,
-    /// The last subscription checked for the connection at the end of `tokens`.
+    /// The most recently checked subscription of the connection currently being checked, which is
+    /// the last one in `tokens`.
     last: Option<Subscription>,
 }
 
@@ -39,7 +41,8 @@ impl SubscriptionCheck {
         self.tokens.is_empty()
     }
 
-    /// Begins a check if permissions have changed, or shards may have moved.
+    /// Starts revalidating the clients' subscriptions if permissions have changed or shards may
+    /// have moved.
     pub fn begin(&mut self, connections: &Connections) {
         let server = &connections.server;
         let generation = server.acl.generation();
@@ -56,8 +59,8 @@ impl SubscriptionCheck {
         *self = SubscriptionCheck { generation, has_new_rules, tokens, last: None };
     }
 
-    /// Queues a connection that may have missed a check while a transaction had borrowed its
-    /// subscriptions.
+    /// Schedules a check of a connection's subscriptions. The connection may have missed an earlier
+    /// check while a transaction was holding its subscriptions.
     pub fn add(&mut self, token: usize) {
         self.has_new_rules = true;
         self.tokens.insert(0, token);
@@ -80,7 +83,8 @@ impl SubscriptionCheck {
         }
     }
 
-    /// Checks the next subscriptions of a connection. Returns the last one, if more may follow.
+    /// Checks the next batch of a connection's subscriptions. If more may remain, returns the last
+    /// subscription checked, so that the next call can resume after it.
     fn check_some(&self, connections: &mut Connections, token: usize) -> Option<Subscription> {
         let connection = connections.slab.get_mut(token)?;
         let subscriptions = connection.session.subscriptions()?;
@@ -117,7 +121,8 @@ fn may_receive(
     connection: &mut Connection,
     subscriptions: &[Subscription],
 ) -> bool {
-    // The connections of a deleted user are closed by a separate check.
+    // If the user has been deleted, do nothing here, because a separate check closes that user's
+    // connections.
     let Some(user) = connection.session.refresh_user(acl) else { return true };
     let is_allowed = |(kind, name): &Subscription| {
         user.permits_channel(name, *kind == SubscriptionKind::Pattern)

@@ -141,7 +141,8 @@ fn clients_are_logged_at_debug_without_their_passwords_and_keys() {
         .with_ansi(false)
         .with_writer(move || writer.clone())
         .finish();
-    // With only one subscriber, `tracing` disables an event that another test reaches first.
+    // Register a second subscriber. If there were only one, `tracing` would disable an event for
+    // this test too whenever another test reached that event first.
     let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::default());
     tracing::subscriber::with_default(log, || {
         let mut client = ManualWorker::new(&server).unwrap();

@@ -7,8 +7,8 @@ use super::connection::{Connection, ReadOutcome};
 use crate::dispatch::WaitCondition;
 
 impl Connection {
-    /// Sends the client's bytes to the leader, as far as the tunnel accepts them. Returns how many
-    /// were read from the socket.
+    /// Forwards as much of the client's input to the leader as the tunnel accepts. Returns the
+    /// number of bytes read from the socket.
     pub(super) fn forward_input_to_tunnel(&mut self, scratch: &mut [u8]) -> usize {
         let Some(tunnel) = self.session.tunnel() else { return 0 };
         // Write errors are ignored here, because `refill_output` detects a closed tunnel.

@@ -144,8 +144,8 @@ fn falling_below_the_data_limit_wakes_the_worker() {
         |bytes| data.set_limit_without_eviction(Bytes(bytes), EvictionPolicy::AllKeysRandom);
     limit_to(1 << 30);
     data.store_for_tests().set("long", vec![0_u8; 10_000]).unwrap();
-    // Measure the data size explicitly. This test has no background thread to do it, and writes
-    // only wait one second for a missing measurement.
+    // Measure the data size explicitly, because this test has no background thread to do so. If the
+    // size has not been measured, writes wait for only one second.
     data.store_for_tests().advance_meter_scan(usize::MAX);
     limit_to(1000);
     sleeper.assert_woken_by(|| limit_to(1 << 30));

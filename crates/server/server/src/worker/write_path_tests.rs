@@ -1,5 +1,5 @@
-//! Random commands on a server whose log accepts, refuses and loses batches at random. The replies
-//! to successful commands must equal those of a server that ran only these commands.
+//! Runs random commands on a server whose log randomly accepts, rejects or loses batches. A
+//! reference server runs only the commands that succeeded, and must give the same replies.
 //!
 //! ```text
 //!  commands ─▶ server ─▶ batches ─▶ committed │ refused │ lost, and found later or not
@@ -228,8 +228,8 @@ impl World {
         }
     }
 
-    /// Sends commands unless batches of an earlier term are still pending, during which a cluster
-    /// would make clients wait.
+    /// Sends commands, unless batches from an earlier term are still pending. A real cluster would
+    /// make clients wait in that situation.
     fn ask(&mut self, commands: &[String]) {
         let mut state = self.server.data.lock_queue(QueueId::FIRST);
         if state.begin_term(self.term) == TermReadiness::Pending {
@@ -248,7 +248,8 @@ impl World {
         let queue = self.server.data.queues_for_tests().get(QueueId::FIRST);
         if let Some(proposed) = batch {
             let fate = match fate {
-                // Once a batch is missing from the log, the rest of its chain is rejected.
+                // Once a batch fails to reach the log, all later batches in the same proposal chain
+                // are rejected.
                 _ if flying.broken == Some(proposed.chain) => Fate::Refused,
                 fate => fate,
             };

@@ -20,8 +20,8 @@ const CONNECTIONS: usize = 3;
 /// How long to wait for a command's reply. Blocking commands use `TIMEOUT_IF_BLOCKED` instead.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const TIMEOUT_IF_BLOCKED: Duration = Duration::from_millis(20);
-/// Commands that are skipped because they close the connection, or because a trailing marker cannot
-/// detect the end of their reply.
+/// Commands that are skipped because they close the connection, or because the test cannot find the
+/// end of their reply by sending a marker after them.
 const SKIPPED_COMMANDS: [&str; 11] = [
     "subscribe",
     "psubscribe",
@@ -32,7 +32,7 @@ const SKIPPED_COMMANDS: [&str; 11] = [
     "client|reply",
     "client|kill",
     "reset",
-    // `AUTH` is skipped because failed logins would delay the later ones.
+    // `AUTH` is skipped because its failed attempts would make the server delay later logins.
     "auth",
     "flushall",
 ];

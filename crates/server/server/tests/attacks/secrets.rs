@@ -79,13 +79,14 @@ fn a_client_with_a_wrong_password_does_not_stop_others_at_its_address() {
         client.stream().write_all(&b"AUTH outdated\r\n".repeat(100)).unwrap();
     }
     assert!(logs_in("secret"));
-    // If the repeated wrong password had throttled the address since `unpaused`, this login would
-    // be delayed.
+    // Check that repeating a wrong password has not caused the address to be throttled at any time
+    // since `unpaused`. If it had, this correct login would be delayed.
     let right =
         LoginAttempt { address: Ipv4Addr::LOCALHOST.into(), user: b"default", password: b"secret" };
     let logins = &host.server().acl.failed_logins;
     assert_eq!(logins.throttle(&right, unpaused, &mut LoginErrorDelay::default(), || true), None);
-    // Kill the throttled clients, because the shutdown would otherwise wait for their replies.
+    // Kill the throttled clients, because the shutdown would otherwise wait until their delayed
+    // replies have been sent.
     let mut operator = host.client();
     operator.call(&[b"AUTH", b"secret"]);
     operator.call(&[b"CLIENT", b"KILL", b"TYPE", b"normal"]);

@@ -180,7 +180,7 @@ fn the_status_follows_each_reloaded_certificate() {
         files.trust(node, &[&authority]);
         files.issue(&cluster, node, &authority, YEAR);
     }
-    // The files numbered 9 hold the certificate and key for the first node's client port.
+    // Issue a certificate (`9.pem`) and a key (`9.key`) for the first node's client port.
     files.issue_for("localhost", 9, &authority, YEAR);
     let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
     let port = aryavarth_testkit::free_port(cluster.address(0).rsplit_once(':').unwrap().0);
@@ -211,7 +211,8 @@ fn the_status_follows_each_reloaded_certificate() {
     reload(&cluster);
     await_no_problems(&cluster);
 
-    // A node whose certificate names another host still sends heartbeats, but receives no entries.
+    // If a node's certificate was issued for a different host, the node can still send heartbeats,
+    // but it receives no log entries.
     let id = cluster.node_id(2);
     files.issue_for("10.1.2.3", 2, &authority, YEAR);
     cluster.kill(2);

@@ -114,8 +114,8 @@ fn a_client_waits_for_a_change_of_its_keys() {
     }
 }
 
-/// A very large value does not fit into the write batch twice, so the change stream records only
-/// its key.
+/// The change stream records only the key of a very large value, because the write batch has no
+/// room for a second copy of the value.
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_very_long_value_is_reported_by_its_key() {

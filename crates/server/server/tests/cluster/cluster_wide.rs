@@ -164,8 +164,9 @@ fn refuse_what_cannot_be_shared(cluster: &TestCluster) {
     cluster.await_status(0, "something is stored", |status| status["configuration"] == nothing);
 }
 
-/// Checks that local changes override cluster-wide entries, and appear in the status, until those
-/// entries are set again.
+/// Checks that a node's local changes to settings and users override the cluster-wide values and
+/// are reported in the cluster status. Setting the cluster-wide values again must remove the
+/// differences.
 fn show_and_end_differences(cluster: &TestCluster) {
     cluster.await_healthy();
     let steps = [("CONFIG SET timeout 300", "OK"), ("ACL SETUSER alice off", "OK")];
@@ -248,7 +249,7 @@ fn a_replicated_server_keeps_settings_and_users_without_a_majority() {
 fn a_value_that_locks_out_all_clients_is_removed_by_way_of_one_node() {
     let mut cluster = crate::replicated::start();
     let [leader, follower, _] = leader_and_followers(&cluster);
-    // With `maxclients` set to 1, this connection is the only one that the leader admits.
+    // With `maxclients` set to 1, this is the only connection that the leader accepts.
     let mut other = connect(&cluster, leader);
     assert_replies(&mut other, &[("CONFIG CLUSTER-SET maxclients 1", "OK")]);
     let answers = |cluster: &TestCluster| {

@@ -113,7 +113,8 @@ fn copies_wait_while_a_node_of_production_restarts_and_a_fork_makes_them_indepen
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_whose_registered_host_name_leads_to_its_new_address_needs_no_confirmation() {
-    // Only the name `localhost` can be resolved everywhere, so the node moves to 127.0.0.1.
+    // The node moves to 127.0.0.1, because `localhost` is the only host name that resolves on every
+    // test machine.
     let mut cluster = TestCluster::new_unstarted(3, None)
         .with_timeouts(Timeouts::Short)
         .with_args(&["--replicated"]);

@@ -115,8 +115,8 @@ fn a_read_of_a_corrupt_record_starts_its_repair() {
     make_leader(&cluster, leader);
     flip_bit(&cluster, leader, &value(7));
     let mut connection = Connection::open(cluster.address(leader)).unwrap();
-    // Retry, because a leadership transfer scheduled before the node was made leader may still
-    // happen.
+    // Retry, because the node may lose leadership to a transfer that was already scheduled when the
+    // test made it the leader.
     eventually("the corruption is not reported", || {
         match connection.query(&["GET", &key(7)]).unwrap() {
             Reply::Error(error) => error.starts_with("IOERR "),
@@ -152,8 +152,8 @@ fn an_unrecoverable_key_stops_the_node_and_it_is_replaced_on_restart() {
     let load = LoadGenerator::start(&cluster);
     load.await_replies(200);
     cluster.allow_exit(2);
-    // Make the key unrecoverable: no other node has it, and it cannot be guessed once two of its
-    // bits are flipped.
+    // Make the key unrecoverable. No other node has it, and with two of its bits flipped, the
+    // repair cannot guess the original name.
     flip_bit(&cluster, 2, &key(KEYS));
     flip_bit(&cluster, 2, &key(KEYS)[1..]);
     eventually(
@@ -173,8 +173,8 @@ fn an_unrecoverable_key_stops_the_node_and_it_is_replaced_on_restart() {
         let reply = read(&cluster, 2, KEYS);
         opens = matches!(&reply, Some(Reply::Error(error)) if error.starts_with("IOERR "));
         assert!(matches!(reply, None | Some(Reply::Error(_))), "{reply:?}");
-        // The node exits at startup if its previous run stopped before it had set the corrupt
-        // record aside.
+        // The node exits at startup if its previous run ended before the corrupt record was
+        // quarantined.
         opens || stopped.status().is_some_and(|status| status.code() == CORRUPT)
     });
     drop(stopped);

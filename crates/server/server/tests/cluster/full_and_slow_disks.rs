@@ -123,8 +123,8 @@ fn disks_that_are_full_at_the_same_time_are_emptied_by_deletes() {
             !is_full(&ask(&["SET", "after", &value]))
         });
     }
-    // Cluster health is not checked here, because a node whose replicas stopped before the deletes
-    // may lack the space to receive a snapshot.
+    // Do not check the cluster's health here. If a node's replicas stopped before the keys were
+    // deleted, its disk may still be too full to receive a snapshot.
     drop(cluster);
     drop(disks);
 }
@@ -193,7 +193,8 @@ fn the_cluster_keeps_serving_when_a_disk_is_slow() {
     let cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Shipped).start_all();
     let load = LoadGenerator::start(&cluster);
     load.wait_for_writes_to_all_keys(BOUND);
-    // First slow down a node that follows most shards, then the node that leads the most.
+    // First slow down a node that is a follower for most shards, and then the node that leads the
+    // most shards.
     let chief = cluster.busiest_leader();
     for node in [(chief + 1) % 3, chief] {
         let slowness = SyscallDelay::delay_syncs(&cluster.pid(node), 150_000);

@@ -48,8 +48,8 @@ fn nodes_that_all_restart_at_new_addresses_reconnect_through_one_seed_node() {
     let (code, said) = cluster.run_cluster_command(0, &["replication-factor", "5"]);
     assert_eq!(code, Some(0), "{said}");
     cluster.await_healthy();
-    // Make node 0, which all nodes know, ineligible to lead: while it is down, another leader
-    // appends entries to every Raft group.
+    // Node 0 is the seed node that all others know. Prevent it from winning an election by keeping
+    // it down while another leader appends entries to every Raft group.
     cluster.kill(0);
     for node in 1..5 {
         cluster.kill(node);
@@ -138,7 +138,7 @@ fn a_node_that_is_needed_for_the_copies_leaves_only_by_force() {
         status["state"] == "ok" && status["nodes"].as_array().unwrap().len() == 3
     });
     assert_ne!(cluster.await_exit(2), Some(0));
-    // `remove` also accepts `--force` for a node whose replicas are needed.
+    // With `--force`, `remove` also removes a node whose replicas are still needed.
     let (code, said) =
         cluster.run_cluster_command(0, &["remove", &cluster.node_id(1).to_string(), "--force"]);
     assert_eq!(code, Some(0), "{said}");

@@ -23,8 +23,8 @@ fn entries_of_the_idle_meta_group_do_not_keep_the_first_segment() {
         // Send the writes one at a time, because a pipeline would be batched into so few Raft
         // entries that all of them would be retained.
         writes.chunks(1).for_each(|write| execute(client, write));
-        // Keep the log below 64 MB. In a longer log, the Raft entries would be treated as old just
-        // because of their distance from its end.
+        // Keep the log below 64 MB. Otherwise the Raft entries would count as old merely because
+        // they are far from the end of the log.
         eventually("compaction does not keep up", || disk_bytes() < 52 << 20);
     }
     eventually("the first segment stays", || !first.exists());

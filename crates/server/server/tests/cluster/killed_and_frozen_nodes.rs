@@ -67,8 +67,8 @@ fn all_nodes_killed_at_once_keep_what_they_acknowledged() {
 
 #[test]
 fn a_leader_that_stops_redirects_writers_before_it_closes_their_connections() {
-    /// Idle time after which a stopping node closes its client connections, once it has transferred
-    /// leadership.
+    /// After a stopping node has transferred leadership, it closes its client connections once it
+    /// has received no request for this long.
     const SILENCE: Duration = Duration::from_millis(50);
     let mut cluster = TestCluster::start(3, 1);
     let mut redirected = 0;

@@ -52,8 +52,8 @@ impl Stopwatch {
         Stopwatch { last: Instant::now(), sum: Duration::ZERO }
     }
 
-    /// Returns the time waited so far. It must be called frequently, because each call adds at most
-    /// 200 ms.
+    /// Returns the time waited so far. Call this frequently, because at most 200 ms of the time
+    /// between two calls is counted.
     fn so_far(&mut self) -> Duration {
         aryavarth_testkit::check_processes();
         self.sum += self.last.elapsed().min(Duration::from_millis(200));
@@ -104,18 +104,18 @@ impl LoadGenerator {
         self.seen.lock().iter().filter(|call| call.end.is_some()).count()
     }
 
-    /// Waits until `more` additional requests have been answered.
-    pub fn await_replies(&self, more: usize) {
+    /// Waits until `additional_replies` additional requests have been answered.
+    pub fn await_replies(&self, additional_replies: usize) {
         let mut waited = Stopwatch::begin();
         let before = self.answered();
-        while self.answered() < before + more {
+        while self.answered() < before + additional_replies {
             assert!(waited.so_far() < TIMEOUT, "requests are not answered any more");
             std::thread::sleep(Duration::from_millis(5));
         }
     }
 
     /// Waits until every key has been written again, which shows that all shards are available.
-    pub fn wait_for_writes_to_all_keys(&self, within: Duration) {
+    pub fn wait_for_writes_to_all_keys(&self, timeout: Duration) {
         let mut waited = Stopwatch::begin();
         let since = now();
         loop {
@@ -123,7 +123,7 @@ impl LoadGenerator {
             if missing.is_empty() {
                 return;
             }
-            assert!(waited.so_far() < within, "not written within {within:?}: {missing:?}");
+            assert!(waited.so_far() < timeout, "not written within {timeout:?}: {missing:?}");
             std::thread::sleep(Duration::from_millis(10));
         }
     }
@@ -182,8 +182,9 @@ fn compare(cluster: &TestCluster, key: &str, seen: &mut Vec<Call<String>>) {
         loop {
             let led = read(&mut || retry_until_answered(&mut client, &["GET", key]));
             match read(&mut || replica.query(&["GET", key]).unwrap()) {
-                // `MOVED` means that the node has no replica of the key. With three nodes, every
-                // node has all shards unless it was just interrupted, so retry until the timeout.
+                // `MOVED` means that the node has no replica of the key. That is normal with more
+                // than three nodes. With three, every node has all shards unless it was just
+                // interrupted, so keep retrying until the timeout.
                 Reply::Error(error)
                     if error.starts_with("MOVED")
                         && (cluster.running_addresses().len() > 3 || waited.so_far() > TIMEOUT) =>
@@ -218,7 +219,8 @@ impl Worker {
         let mut turn = self.number;
         let mut random = fastrand::Rng::with_seed(self.number);
         while !self.stop.load(Ordering::SeqCst) {
-            // No two clients ever write the same value.
+            // Each client counts in steps of 1000 from its own number, so no two clients ever write
+            // the same value.
             turn += 1000;
             let choice = random.u64(..);
             let (key, request) = match random.u8(..8) {

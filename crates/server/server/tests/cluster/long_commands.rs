@@ -8,8 +8,8 @@ use std::time::Duration;
 use aryavarth_testkit::cluster::{Client, Outcome};
 use aryavarth_testkit::{Reply, TestCluster, Timeouts, eventually};
 
-/// List keys that hash to different quarters of the slot range, so that shard splits move some of
-/// them.
+/// The keys of the test lists. They hash to different quarters of the slot range, so that shard
+/// splits move some of them.
 const LISTS: [&str; 4] = ["a", "b", "c", "d"];
 /// Initial number of items in each list. It is large enough for `SORT` to run on a background
 /// thread.

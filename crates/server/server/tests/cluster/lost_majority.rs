@@ -96,7 +96,8 @@ fn a_removed_node_is_recovered_and_ends_the_nodes_that_have_forgotten_it() {
     cluster.await_healthy();
     [0, 1, heir].into_iter().for_each(|node| cluster.kill(node));
 
-    // The removed node has never heard of the only survivor, so it needs that address to join.
+    // The only surviving node joined after node 2 was removed, so node 2 must be given its address
+    // in order to join.
     cluster.set_join_address(Some(cluster.peer_address(spare).to_owned()));
     cluster.start_node(2);
     cluster.await_log(2, "is no longer a member", 1);
@@ -107,8 +108,8 @@ fn a_removed_node_is_recovered_and_ends_the_nodes_that_have_forgotten_it() {
     assert_eq!(exit, Some(0), "{said}");
     await_replies(&cluster, spare, |key| format!("GET {key}"), "old");
 
-    // Restart the lost nodes while the survivors are down, and have them remove the last survivor
-    // they know from their membership.
+    // Restart the lost nodes while the survivors are down. The lost nodes still list one survivor
+    // as a member, so make them remove that survivor too.
     let forgotten = cluster.node_id(spare).to_string();
     [2, spare].into_iter().for_each(|node| cluster.kill(node));
     [0, 1, heir].into_iter().for_each(|node| cluster.start_node(node));

@@ -161,8 +161,8 @@ fn every_node_reports_master_at_its_forward_port() {
     for (node, port) in ports.iter().enumerate() {
         let mut forwarding = Connection::open(&format!("{host}:{port}")).unwrap();
         let mut ordinary = connect(&cluster, node);
-        // Run two rounds: a follower answers the first itself, and by the second it is proxying the
-        // connections to the leader.
+        // Run the checks twice. In the first round, a follower answers them itself. In the second,
+        // it is already proxying the connections to the leader.
         for _ in 0..2 {
             assert_eq!(claims_master(&mut forwarding), [true; 3]);
             assert_eq!(claims_master(&mut ordinary), [node == leader; 3]);

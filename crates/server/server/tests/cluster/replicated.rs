@@ -252,8 +252,8 @@ fn after_shutdown_has_returned_another_node_leads() {
     let cluster = start();
     let [leader, follower, _] = leader_and_followers(&cluster);
     let mut stopping = connect(&cluster, leader);
-    // Establish the follower's link to the old leader, over which it would immediately proxy the
-    // next client.
+    // Send a write so that the follower opens its link to the leader that is about to stop. With
+    // that link open, the follower could proxy the next client to the old leader immediately.
     assert_replies(&mut connect(&cluster, follower), &[("SET a 1", "OK")]);
     let mut next = connect(&cluster, follower);
     cluster.allow_exit(leader);
@@ -331,7 +331,8 @@ fn a_scan_returns_every_key_though_other_nodes_continue_it() {
     for node in [follower, leader, next, follower, leader] {
         cursor = scan(&mut connect(&cluster, node), cursor, 1, &mut keys);
     }
-    // The bound is loose because reserved keys count toward `COUNT` but are not returned.
+    // Use a loose lower bound, because the server's internal keys count toward `COUNT` but are not
+    // returned.
     assert!(keys.len() > 200, "the scan began again: {} keys", keys.len());
 
     let mut reader = connect(&cluster, follower);
@@ -427,8 +428,8 @@ fn a_script_is_killed_through_the_follower_at_which_it_began() {
     let cluster = start_without_script_timeout();
     let [_, follower, _] = leader_and_followers(&cluster);
     let endless = vec!["EVAL_RO", "while true do end", "1", "key"];
-    // The plain script runs on the follower, whereas the one inside a transaction runs on the
-    // leader.
+    // A script that is sent on its own runs on the follower, whereas a script inside a transaction
+    // runs on the leader.
     for requests in [vec![endless.clone()], vec![vec!["MULTI"], endless, vec!["EXEC"]]] {
         let mut client = connect(&cluster, follower);
         assert_replies(&mut client, &[("READONLY", "OK")]);

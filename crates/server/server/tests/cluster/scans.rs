@@ -199,8 +199,8 @@ fn the_port_decides_whether_a_client_gets_all_keys() {
     }
     assert_replies(&mut plain, &[("WATCH key:1", "OK"), ("GET key:1", "value"), ("UNWATCH", "OK")]);
     assert!(run_command(&mut plain, "EVAL return(redis.call('DBSIZE')) 0").contains("by itself"));
-    // The regular port treats every connection as cluster-aware, without the client having to
-    // identify itself.
+    // The regular port assumes that every client is cluster-aware, even if the client has not
+    // indicated that it is.
     assert!(run_command(&mut connect(&cluster, 2), "GET key:1").starts_with("MOVED"));
     let count = |node| run_command(&mut connect(&cluster, node), "DBSIZE").parse::<usize>().ok();
     eventually("each key counts once", || (0..3).map(count).sum::<Option<usize>>() == Some(KEYS));

@@ -1,5 +1,5 @@
-//! Tests that a node that is still building its search indexes leads only if no node with complete
-//! indexes can.
+//! Tests that nodes with complete search indexes are preferred as leaders. A node that is still
+//! building its indexes may lead only if no such node is eligible.
 
 use std::time::{Duration, Instant};
 
@@ -7,14 +7,14 @@ use aryavarth_testkit::{Connection, TestCluster, Timeouts, eventually, free_port
 
 use crate::replicated::{assert_replies, connect, leader_and_followers, run_command};
 
-/// How long the test keeps creating indexes, so that rebuilding them takes longer than a leadership
-/// transfer on any machine.
+/// How long the test keeps creating indexes. This creates enough of them that, on any machine,
+/// rebuilding them takes longer than a leadership transfer.
 const BUILD_TIME: Duration = Duration::from_secs(20);
 const DOCUMENTS: usize = 200;
 const ELECTED: &str = "elected leader (term";
 
-/// Writes the documents, creates indexes over them for up to `BUILD_TIME`, and returns the number
-/// of indexes.
+/// Writes the test documents, and then keeps creating indexes over them for up to `BUILD_TIME`.
+/// Returns the number of indexes created.
 fn fill(cluster: &TestCluster, leader: usize) -> usize {
     let mut client = connect(cluster, leader);
     for key in 0..DOCUMENTS {
@@ -70,7 +70,7 @@ fn leadership_goes_to_nodes_whose_indexes_are_ready() {
     let mut cluster = cluster.start_all();
     let elections = |cluster: &TestCluster| [0, 1, 2].map(|it| cluster.count_in_log(it, ELECTED));
     let [leader, one, other] = leader_and_followers(&cluster);
-    // A failover tries the lowest node ID first, so make that node the one that is rebuilding its
+    // A failover tries the node with the lowest ID first, so choose that node to rebuild its
     // indexes.
     let [building, ready] =
         if cluster.node_id(one) < cluster.node_id(other) { [one, other] } else { [other, one] };

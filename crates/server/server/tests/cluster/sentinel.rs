@@ -168,7 +168,7 @@ fn idle_connections_make_room_and_the_password_is_checked() {
     let mut watched = SentinelCluster::start(1, settings, Timeouts::Long);
     let is_error = |reply: Reply, code| matches!(reply, Reply::Error(it) if it.starts_with(code));
     let mut known = watched.connect(0);
-    // The last of these failed logins are throttled.
+    // Fail to log in often enough that the last few attempts are throttled.
     for _ in 0..5 {
         assert!(is_error(known.query(&["AUTH", "guess"]).unwrap(), "WRONGPASS"));
     }

@@ -19,8 +19,7 @@ use crate::full_and_slow_disks::SyscallDelay;
 use crate::load::LoadGenerator;
 use crate::replicated::run_command;
 
-/// A wait that exceeds the time needed to detect a stall, on both a cluster node and a standalone
-/// server.
+/// A delay long enough for both a cluster node and a standalone server to detect a stall.
 const BEYOND_LIMIT: Duration = Duration::from_secs(7);
 const DISK: &str = "a disk sync hangs";
 const WORKER: &str = "a worker thread is stuck";
@@ -262,8 +261,8 @@ fn neither_an_endless_script_nor_a_pause_of_the_process_is_a_stall() {
     assert_eq!(server.client().info_field("aryavarth_stalls"), "0");
 }
 
-/// Starts a server whose standard error, or whose `logfile`, is a pipe. Returns the unread end of
-/// the pipe.
+/// Starts a server that logs to a pipe, through either its standard error or its `logfile` setting.
+/// Also returns the read end of the pipe, which nothing is reading from yet.
 fn start_with_log_pipe(is_logfile: bool) -> (TestServer, std::fs::File) {
     let server = TestServer::new();
     let path = server.path().join("pipe");

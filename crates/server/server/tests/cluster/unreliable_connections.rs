@@ -1,4 +1,5 @@
-//! Tests clusters under load whose links between nodes are slow, lossy, broken or corrupt data.
+//! Tests a cluster under load while the links between its nodes are slow, lose packets, break, or
+//! corrupt data.
 
 use std::time::Duration;
 

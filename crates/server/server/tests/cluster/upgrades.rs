@@ -28,8 +28,9 @@ struct Upgrade {
 }
 
 impl Upgrade {
-    /// Restarts each node with cluster version `version`, killing one instead of stopping it
-    /// gracefully. After its restart, each node leads all shards and writes new values.
+    /// Restarts the nodes one by one with cluster version `version`. One of them is killed instead
+    /// of being stopped gracefully. After each restart, the test makes that node the leader of all
+    /// shards and writes new values.
     fn roll_to(&mut self, version: u16) {
         self.cluster.set_cluster_version(version);
         for node in self.nodes {
@@ -60,7 +61,8 @@ impl Upgrade {
         self.lead_with(new);
     }
 
-    /// Makes a node the leader of its shards, and verifies all values written so far.
+    /// Makes `node` the leader of all the shards that it replicates, and verifies all values
+    /// written so far.
     fn lead_with(&self, node: usize) {
         self.operate(&["transfer", "all", &self.cluster.node_id(node).to_string()]);
         self.load.wait_for_writes_to_all_keys(TIMEOUT);

@@ -118,8 +118,8 @@ fn a_node_of_another_cluster_is_ignored() {
     load.stop_and_verify(&cluster);
 }
 
-/// Builds the command for a new node whose secret no other node shares, using the directory and
-/// addresses of `elsewhere`.
+/// Builds the command that starts a new node with a cluster secret that differs from that of all
+/// other nodes. The node uses the directory and addresses of `elsewhere`.
 fn without_the_secret(elsewhere: &TestCluster) -> Command {
     let store = elsewhere.store_path(0);
     let secret = store.with_extension("secret");
@@ -150,7 +150,8 @@ fn adding_a_node_without_the_secret_reports_that_it_was_refused() {
     assert_eq!(code, REFUSED, "{said}");
     let reason = format!("{address} has exited or was refused: see its log");
     assert!(said.contains(&reason), "{said}");
-    // The rejected node's log contains the reason, as the error message promised.
+    // The error message refers the user to the rejected node's log, so that log must contain the
+    // reason.
     let status = waiting.await_exit().unwrap();
     let logged = elsewhere.log(0);
     assert_eq!(status.code(), REFUSED, "{logged}");

@@ -81,7 +81,8 @@ fn data_and_changes_agree_after_a_crash_at_any_call() {
             let (found, end) = read(&mut client, "0");
             assert_eq!(found, all[..found.len()], "{what}");
             if let Err(error) = end {
-                // Only `SWAPDB` may leave a gap, because it is not part of an atomic write batch.
+                // Only `SWAPDB` may leave a gap in the change stream, because it is not part of an
+                // atomic write batch.
                 assert_eq!(
                     (&*error_code(&error), all[found.len()]),
                     ("CHANGESLOST", all[2]),
@@ -112,8 +113,8 @@ fn a_new_deadline_of_a_field_is_the_same_change_in_a_hash_of_any_size() {
                 "HPEXPIREAT k 9000000000000 FIELDS 1 f1",
                 "HSET k f1 value, HPEXPIREAT k 9000000000000 FIELDS 1 f1",
             ),
-            // The change recreates the field and the key's TTL, because on a lagging replica the
-            // field may have expired and taken the key with it.
+            // The recorded change sets the field and the key's TTL again. On a lagging replica the
+            // field may already have expired, which could have deleted the whole key.
             ("HPERSIST k FIELDS 3 f1 f1 none", "HSET k f1 value, PEXPIREAT k 9500000000000"),
             ("HGETDEL k FIELDS 2 f1 none", "HDEL k f1"),
             // A field is recorded only once, no matter how often the command names it.
@@ -126,7 +127,8 @@ fn a_new_deadline_of_a_field_is_the_same_change_in_a_hash_of_any_size() {
             assert_eq!(found, expected.replace(" k ", &named));
         }
     }
-    // The expiration time of a hash's last field must not be reported as that of the key.
+    // The time at which a hash's last field expires must not be reported as the expiration time of
+    // the key itself.
     run(&mut client, "HSETEX all PXAT 9000000000000 FIELDS 1 f value").unwrap();
     let position = now(&mut client);
     run(&mut client, "HPERSIST all FIELDS 1 f").unwrap();
@@ -205,8 +207,8 @@ fn a_full_disk_accepts_removals_and_reports_their_gap() {
         (0..).take_while(|n| run(&mut client, &format!("SET k{n} {value}")).is_ok()).count();
     let (found, position) = changes(&mut client, "0").unwrap();
     assert_eq!(found.len(), stored);
-    // Delete many keys with one command. With individual deletes, compaction could free enough
-    // space in time to record them.
+    // Delete many keys with a single command. If they were deleted one by one, compaction might
+    // free space fast enough for every deletion to be recorded in the change stream.
     let keys: String = (0..100).map(|number| format!(" k{number}")).collect();
     disk.fill();
     assert_eq!(run(&mut client, &format!("DEL{keys}")).unwrap(), Value::Int(100));

@@ -1,5 +1,5 @@
-//! Tests values whose elements are stored in shared records (blocks), after a crash and on a full
-//! disk.
+//! Tests how values behave after a crash and on a full disk if their elements are stored in blocks,
+//! which are records shared by several elements.
 
 use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;

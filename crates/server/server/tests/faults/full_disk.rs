@@ -10,8 +10,8 @@ use redis::{Connection, Value};
 
 use crate::machine::{SimDiskServer, error_code, run};
 
-pub fn fill_disk(client: &mut Connection, length: usize) -> u32 {
-    let value = "x".repeat(length);
+pub fn fill_disk(client: &mut Connection, value_length: usize) -> u32 {
+    let value = "x".repeat(value_length);
     for number in 0..100_000 {
         if let Err(error) = run(client, &format!("SET filler:{number} {value}")) {
             assert_eq!(error_code(&error), "MISCONF", "{error}");
@@ -99,8 +99,8 @@ fn clients_of_two_workers_empty_a_full_disk_together() {
     });
 }
 
-/// The deletes of this `FLUSHALL` need several times the reserved disk space, and no space can be
-/// reclaimed while the reader is open.
+/// `FLUSHALL` has to wait for the reader. Its deletions need several times the reserved disk space,
+/// and no space can be reclaimed while the reader is open.
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn flushall_waits_for_a_slow_reader() {
@@ -113,7 +113,7 @@ fn flushall_waits_for_a_slow_reader() {
     fill_disk(&mut client, 100);
     let reader = machine.server().data.store_for_tests().reader();
     let flush = std::thread::spawn(move || run(&mut client, "FLUSHALL"));
-    // Wait long enough for `FLUSHALL` to fail if it does not wait for the reader.
+    // Keep the reader open long enough that `FLUSHALL` would fail if it did not wait for readers.
     std::thread::sleep(Duration::from_secs(6));
     drop(reader);
     flush.join().unwrap().unwrap();

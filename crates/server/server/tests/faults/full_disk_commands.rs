@@ -231,8 +231,8 @@ fn try_all_commands(client: &mut Client) {
     let value = "x".repeat(2000);
     client.fill(0, |number| format!("SET filler:{number} {value}"));
     try_scripts(client);
-    // Removing the TTL rewrites a value that is larger than the part of the disk reserve set aside
-    // for updates.
+    // Removing the TTL rewrites the value. This value is too large for the part of the disk reserve
+    // that is set aside for updates.
     client.run("GETEX long PERSIST");
     let mut fillers = 0..;
     for Trial { key, lines, wrapper } in trials {
@@ -260,8 +260,8 @@ fn try_scripts(client: &mut Client) {
     }
 }
 
-/// Fills the volume with one collection, then drains it with commands that remove elements, while a
-/// producer tries to add data in the same pipeline.
+/// Fills the volume with one collection, then drains the collection with commands that remove
+/// elements, while a producer tries to add data in the same pipeline.
 fn drain_collections(client: &mut Client) {
     let value = "x".repeat(200);
     for (add, length, remove) in [
@@ -309,8 +309,9 @@ fn consume_stream(client: &mut Client) {
     client.await_space();
 }
 
-/// Trims collections that fill the volume with a single command each. Writing tombstones for the
-/// removed elements would need several times the disk reserve.
+/// Fills the volume with a collection and then trims it with a single command, for several
+/// collection types. Writing tombstones for all removed elements would take several times as much
+/// space as the disk reserve has.
 fn trim_at_once(client: &mut Client) {
     let value = "x".repeat(300);
     for (add, trim, length, left) in [
@@ -424,9 +425,9 @@ fn trim_with_many_pending_entries(client: &mut Client) {
 /// Checks that reading a stream without acknowledging is rejected before the pending entries, which
 /// are live data, use up the space reserved for deletes.
 fn read_without_acknowledging(client: &mut Client) {
-    // Use several consumer groups. Updates may also use the leader's free space margin and any
-    // surplus in the disk reserve, which on a small volume can hold all the pending entries of one
-    // group.
+    // Use several consumer groups, because one may not be enough to run out of space. Updates may
+    // also use the leader's free space margin and any surplus in the disk reserve. On a small
+    // volume, that extra space can hold all the pending entries of one group.
     let groups = ["group", "second", "third", "fourth"];
     for group in &groups[1..] {
         let create = [format!("XGROUP CREATE key {group} 0 MKSTREAM")];
@@ -438,13 +439,15 @@ fn read_without_acknowledging(client: &mut Client) {
     let mut reads = 0;
     while client.stores(&[READ.replace("group", groups[reads % groups.len()])]) {
         reads += 1;
-        // The removal of an earlier collection may free more space after the stream was filled.
+        // Fill the disk again, because the removal of an earlier collection may have freed more
+        // space since the stream was filled.
         while client.stores(&[format!("SET more:{} {value}", fillers.next().unwrap())]) {}
         let pending = (reads / groups.len() * 50) as i64;
         assert!(pending <= client.number("XLEN key"), "the whole stream is pending");
     }
     assert!(reads > 5, "only {reads} reads");
-    // The stream lacks the IDs whose `XADD` was refused.
+    // Look up the IDs of the oldest entries, because rejected `XADD` commands have left gaps in the
+    // stream's IDs.
     let oldest = items(client.run("XRANGE key - + COUNT 2"));
     let ids: Vec<_> = oldest.into_iter().map(|entry| text(&items(entry)[0])).collect();
     assert_eq!(client.number(&format!("XACK key group {}", ids.join(" "))), 2);
@@ -466,9 +469,9 @@ fn write_more_than_fits(client: &mut Client) {
     client.await_space();
 }
 
-/// Tests deleting many small keys whose tombstones need more than the free space, although the disk
-/// is far from full. A plain `FLUSHALL` copes by writing several batches, which is not possible
-/// inside a transaction.
+/// Tests deleting so many small keys that their tombstones do not fit in the free space, even
+/// though the disk is far from full. A plain `FLUSHALL` handles this by writing several batches,
+/// which is not possible inside a transaction.
 fn flush_small_keys(client: &mut Client) {
     for batch in 0..150 {
         let pairs: String = (0..100).map(|key| format!(" {batch:040}:{key:040} 1")).collect();

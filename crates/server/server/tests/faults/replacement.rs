@@ -159,7 +159,8 @@ fn an_empty_replacement_removes_the_old_data_from_a_full_disk() {
         }
     }
     client.set_read_timeout(Some(TIMEOUT)).unwrap();
-    // The commit record contains the libraries, so a long one forces the segment to grow.
+    // The commit record contains the function libraries, so a long library forces the segment to
+    // grow.
     let padding: String = std::iter::repeat_with(fastrand::alphanumeric).take(16_000).collect();
     let library = format!("#!lua name=a\nredis.register_function('f', function() end) --{padding}");
     replace(&mut client, redis::pipe().cmd("FUNCTION").arg("LOAD").arg(library)).unwrap();

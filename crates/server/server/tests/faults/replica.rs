@@ -91,8 +91,8 @@ fn crashed_at(
     disk.is_crashed().then_some(disk)
 }
 
-/// Returns whether the store has allocated sequence numbers after it last saved its replication
-/// position. This includes the numbers of unsynced writes, which the manifest accounts for.
+/// Returns whether the store has allocated any sequence numbers since it last saved its replication
+/// position. The numbers of unsynced writes count too, because the manifest treats them as used.
 fn has_later_sequences(disk: SimDisk, dir: &Path) -> bool {
     let store = KvStore::open_with(dir, Options::default().disk(Arc::new(disk))).unwrap();
     let changes = store.keyspace(CHANGES.name, Keyspace::ordered()).unwrap();

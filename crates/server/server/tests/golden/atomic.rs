@@ -46,9 +46,9 @@ fn while_both_change(
 /// Number of keys that each transaction writes.
 const KEYS: usize = 32;
 
-/// Has one client repeatedly write all keys in a transaction while another reads them one at a time
-/// in a pipeline. Once the reader has seen the new value of one key, it must not see an older value
-/// of any other.
+/// Runs two clients. One repeatedly writes all keys in a transaction, while the other reads the
+/// keys one at a time in a pipeline. Once the reader has seen the new value of one key, it must not
+/// see an older value of any other.
 fn reads_in_a_row(mut host: GoldenServer, rounds: u64) {
     let socket = host.socket();
     let mut reader = Connection::open_unix(&socket).unwrap();

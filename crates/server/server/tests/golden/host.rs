@@ -79,16 +79,16 @@ impl GoldenServer {
         self.embedded.socket().to_owned()
     }
 
-    /// Advances the clock used for key expiration by `span`, and sleeps equally long so that
+    /// Advances the clock used for key expiration by `duration`, and sleeps equally long so that
     /// background work can run.
-    pub fn sleep(&self, span: Duration) {
+    pub fn sleep(&self, duration: Duration) {
         if let Some(running) = self.embedded.running_server() {
             eventually("all deadlines are known", || {
                 !running.server().notifier.is_expiry_scan_pending()
             });
         }
-        self.disk.advance_clock(span);
-        std::thread::sleep(span);
+        self.disk.advance_clock(duration);
+        std::thread::sleep(duration);
     }
 
     /// Returns the IDs of the clients that are blocked on keys.

@@ -214,8 +214,8 @@ fn a_long_pipeline_is_answered_though_the_client_reads_only_at_its_end() {
     }
 }
 
-/// Covers only a client that has stopped reading. A worker unit test checks, in simulated time,
-/// that a client that reads slowly stays connected.
+/// This test covers only a client that has stopped reading altogether. A slow reader must stay
+/// connected, which one of the worker's unit tests checks in simulated time.
 #[test]
 fn a_client_that_reads_nothing_for_too_long_is_disconnected() {
     // Backpressure pauses the requests before the soft limit is reached, so that limit alone would

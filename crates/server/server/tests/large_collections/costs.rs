@@ -63,8 +63,8 @@ fn log_size(client: &mut Connection) -> u64 {
     info.split_once("aryavarth_appended_bytes:").unwrap().1.lines().next().unwrap().parse().unwrap()
 }
 
-/// Returns the average number of log bytes appended by each command of a row. Each command is
-/// committed as its own batch.
+/// Returns the average number of log bytes appended by each command in `row`, which is a row of the
+/// cost table. Each command is committed as its own batch.
 fn appended(client: &mut Connection, subject: &mut MeasuredValue, row: &[&str]) -> Vec<u64> {
     let mut samples = vec![Vec::new(); row.len()];
     let mut before = log_size(client);

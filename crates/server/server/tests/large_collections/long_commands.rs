@@ -343,8 +343,8 @@ fn disk_waits_do_not_count_towards_the_script_time_limit() {
     let pairs: Vec<String> = (0..100).map(|key| format!("{key} text")).collect();
     user.call(&format!("MSET {}", pairs.join(" ")));
     user.call(&format!("CONFIG SET busy-reply-threshold {}", THRESHOLD.as_millis()));
-    // The empty loops give the server a chance to check the time. `HELLO` moves the transaction to
-    // another thread immediately.
+    // The empty loops give the server a chance to check the script's time limit. `HELLO` moves the
+    // transaction to another thread immediately.
     let script = "for i = 1, 5000 do end \
         local removed = redis.call('DEL', unpack(redis.call('LRANGE', 'list', 0, 99))) \
         for i = 1, 5000 do end return removed";

@@ -37,8 +37,8 @@ use fastrand::Rng;
 use self::step::{Model, ModelStep};
 use crate::embedded::InProcessServer;
 
-/// A wait longer than the interval between the background sweeps that remove the elements of
-/// deleted collections.
+/// How long to wait for the background sweep to remove the elements of deleted collections. This is
+/// longer than the interval between sweeps.
 const SWEPT: Duration = Duration::from_millis(1500);
 
 /// The test fixture: a server, a client connected to it, and models of the data it should contain.

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use aryavarth_base::heap::CountingAllocator;
 use aryavarth_server::Server;
 
-/// Number of bytes that a server may allocate for each byte it has charged to clients. By default,
-/// clients are limited to a quarter of the memory.
+/// Number of bytes that a server may actually allocate for each byte that it charges to clients.
+/// This matches the default limit for clients, which is a quarter of the memory.
 const FACTOR: isize = 4;
 /// Sampling granularity in bytes. Allocated and charged memory are compared only when the allocated
 /// total crosses a multiple of this value.
@@ -31,8 +31,8 @@ thread_local! {
 pub struct MemoryPeaks {
     pub allocated: isize,
     pub counted: isize,
-    /// Peak unaccounted memory in bytes: the amount by which allocations exceeded [`FACTOR`] times
-    /// the most that had been charged to clients up to then.
+    /// Peak unaccounted memory, in bytes. At any moment, the unaccounted memory is the allocated
+    /// memory minus [`FACTOR`] times the highest amount charged to clients so far.
     pub uncounted: isize,
 }
 

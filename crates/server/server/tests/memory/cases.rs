@@ -22,8 +22,8 @@ const UNMEASURED: [&str; 9] = [
     "ft.del",
 ];
 
-/// Fixture keys, each with the requests that build its value under the temporary key `new`. Key
-/// names that contain a digit are never lengthened.
+/// Fixture keys, each with the requests that build its value under the temporary key `new`. Tests
+/// with long arguments never pad a key name that contains a digit.
 const FIXTURES: [(&str, &str); 19] = [
     ("b", "BF.INSERT new CAPACITY 20000000 ITEMS 1"),
     ("j", "JSON.SET new $ [] ; JSON.ARRAPPEND new $ { object }"),
@@ -119,20 +119,22 @@ impl MemoryCase {
     }
 }
 
-/// The argument lengths and element counts with which a test case is expanded into requests.
+/// The argument lengths and element counts to use when generating the requests of a test case.
 #[derive(Clone, Copy, Debug)]
 pub struct CaseSizes {
-    /// The kinds of arguments whose first occurrence is padded by [`LONG_ARGUMENT_BYTES`] bytes.
+    /// The kinds of arguments to make long. The first argument of each such kind is padded with
+    /// [`LONG_ARGUMENT_BYTES`] bytes.
     pub long: &'static [&'static str],
-    /// Minimum length of the other arguments, in bytes.
+    /// Minimum length in bytes of the arguments that `long` does not cover.
     pub width: usize,
     /// Number of elements in each collection, and of repetitions of each `{ … }` group.
     pub many: usize,
 }
 
 impl CaseSizes {
-    /// Returns whether these sizes make `case` any larger. If they specify long arguments, the case
-    /// must have such an argument. Otherwise, it must contain a repeated group.
+    /// Returns whether applying these sizes makes the requests of `case` larger. Sizes that specify
+    /// long arguments affect only cases that have such an argument. Other sizes affect only cases
+    /// that contain a repeated group.
     pub fn affects_case(&self, case: &MemoryCase) -> bool {
         let text = case.fixture_requests() + &case.text;
         let few = CaseSizes { many: 2, ..*self };

@@ -22,9 +22,9 @@ const PATTERNS: usize = 40;
 /// Number of times a case must fail, on fresh servers, before it is reported. Background work also
 /// allocates and can disturb a single measurement.
 const ATTEMPTS: usize = 3;
-/// Number of cases after which the server is replaced, because its files keep growing.
+/// Number of test cases after which a new server is started, because a server's files keep growing.
 const CASES_OF_SERVER: usize = 20;
-/// A comma-separated filter that selects one case for each way in which memory is accounted for.
+/// A comma-separated filter that selects one test case for each memory accounting mechanism.
 const SAMPLE: &str = "BITFIELD s,SORT r BY h*->1 ALPHA STORE,HSETEX t KEEPTTL,PSUBSCRIBE,\
                       C STREAMS { x1 } { 0,label label STREAMS x,MULTI ; { COPY,PART";
 const KINDS: &[&str] = &["key", "name", "value", "label", "glob"];
@@ -115,8 +115,8 @@ fn check(chosen: &str, shapes: impl IntoIterator<Item = CaseSizes>) {
     assert!(cases.len() >= chosen.split(',').count(), "a text of {chosen} is in no case");
     for shape in shapes {
         let mut observed = Observed::start();
-        // Skip the cases that these argument sizes do not affect. Every case still runs once, when
-        // all kinds of arguments are long.
+        // Skip the cases that these argument sizes do not affect. No case is skipped in the round
+        // where all kinds of arguments are long, so every case runs at least once.
         let cases = cases.iter().filter(|case| shape.long == KINDS || shape.affects_case(case));
         for (number, case) in (1..).zip(cases) {
             for attempt in 1..=ATTEMPTS {
@@ -157,8 +157,8 @@ fn each_command_counts_long_arguments_times_many_elements() {
     check("", [CaseSizes { long: KINDS, width: 0, many: 300 }]);
 }
 
-/// Lengthens one kind of argument at a time, because the charge for one long argument could hide a
-/// missing charge for another.
+/// Makes only one kind of argument long at a time. Otherwise, the memory charged for one long
+/// argument could hide the fact that another is not charged at all.
 #[test]
 #[ignore = "needs an optimised build"]
 fn each_command_counts_each_long_argument_in_turn() {

@@ -21,13 +21,13 @@ impl MeasuredServer {
         MeasuredServer::start_node(settings, StartupMode::Resume)
     }
 
-    pub fn start_node(settings: &[(&str, &str)], start: StartupMode) -> MeasuredServer {
+    pub fn start_node(settings: &[(&str, &str)], startup_mode: StartupMode) -> MeasuredServer {
         let durability =
-            if start == StartupMode::Resume { &[("durability", "os")][..] } else { &[] };
+            if startup_mode == StartupMode::Resume { &[("durability", "os")][..] } else { &[] };
         let setup = TestServer::new().set("bind", "127.0.0.1").set("io-threads", 1);
         let setup = setup.set_all(durability).set_all(settings);
         MeasuredServer(InProcessServer::start_with_launcher(setup, |config, sources| {
-            start_node(config, sources, start)
+            start_node(config, sources, startup_mode)
         }))
     }
 

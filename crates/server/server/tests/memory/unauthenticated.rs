@@ -16,8 +16,9 @@ use super::host::{MeasuredServer, parse_command};
 /// Memory limit for each unauthenticated plaintext connection, in bytes, as documented in
 /// docs/security.md.
 const PLAIN: isize = 64 << 10;
-/// Memory limit in bytes for an unauthenticated connection that a follower tunnels to the leader to
-/// retry its login. The limit covers both nodes together.
+/// Memory limit, in bytes, for an unauthenticated connection that a follower has tunneled to the
+/// leader so that the login can be retried there. The limit applies to the combined usage of both
+/// nodes.
 const TUNNELLED: isize = 1 << 20;
 const WITH_TLS: isize = 192 << 10;
 /// Bytes that a worker thread needs for the request it is evaluating, regardless of its number of
@@ -37,8 +38,8 @@ fn connect(port: &str) -> TcpStream {
     stream
 }
 
-/// Sends as much of `bytes` as the server accepts over each of `count` connections, and asserts
-/// that each uses at most `most` bytes of memory.
+/// Opens `count` connections and sends as much of `bytes` on each as the server accepts. Asserts
+/// that the server uses no more than `most` bytes of memory per connection.
 #[track_caller]
 fn check<W: Write>(
     host: &MeasuredServer,
@@ -58,7 +59,7 @@ fn check<W: Write>(
         })
     };
     let start = bytes[..20].escape_ascii();
-    // Allow three attempts, because background work also allocates.
+    // Allow three attempts, because allocations by background work can inflate a measurement.
     let fits = |peaks: MemoryPeaks| peaks.allocated <= count * most + OF_THREAD;
     assert!((0..3).any(|_| fits(measure())), "{start}: {:?}", measure());
 }

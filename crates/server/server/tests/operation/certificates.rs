@@ -97,16 +97,20 @@ impl TlsTestFiles {
         self.directory.path().join("ca.crt")
     }
 
-    /// Returns the server settings that point to these files, followed by `others`.
-    pub fn settings(&self, others: &[(&str, &str)]) -> Vec<(String, String)> {
+    /// Returns the server settings that point to these files, followed by `extra_settings`.
+    pub fn settings(&self, extra_settings: &[(&str, &str)]) -> Vec<(String, String)> {
         let text = |path: &Path| path.display().to_string();
         let own = [
             ("tls-cert-file", text(&self.certificate_path())),
             ("tls-key-file", text(&self.key_path())),
             ("tls-ca-cert-file", text(&self.ca_path())),
         ];
-        let others = others.iter().map(|(name, value)| (*name, (*value).to_owned()));
-        own.into_iter().chain(others).map(|(name, value)| (name.to_owned(), value)).collect()
+        let extra_settings =
+            extra_settings.iter().map(|(name, value)| (*name, (*value).to_owned()));
+        own.into_iter()
+            .chain(extra_settings)
+            .map(|(name, value)| (name.to_owned(), value))
+            .collect()
     }
 }
 

@@ -194,14 +194,14 @@ fn unread_replies_cost_the_connection_within_the_round() {
     for stream in &greedy {
         stream.set_nonblocking(true).unwrap();
     }
-    // A reply that does not fit within `maxmemory-clients` is truncated and closes its connection,
-    // so count both kinds of disconnection.
+    // A client can be disconnected in two ways, so count both. It may be evicted, or its connection
+    // may be closed because a reply did not fit within `maxmemory-clients` and was truncated.
     let server = service.server();
     let total = |event| server.clients.event_count(event);
     let closed = || total(ConnectionEvent::Evicted) + total(ConnectionEvent::OverOutputLimit);
     eventually("they have gone", || {
-        // Keep sending, because a client may receive only short errors and legitimately stay
-        // connected while the others hold all the memory.
+        // Keep sending requests. While the other clients hold all the memory, a client may receive
+        // only short error replies, which are not enough to get it disconnected.
         for stream in &mut greedy {
             let _ = stream.write_all(requests.as_bytes());
         }

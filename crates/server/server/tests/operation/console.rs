@@ -219,8 +219,8 @@ fn a_delayed_login_frees_its_client_when_the_browser_leaves() {
     assert_eq!(server.clients.count(), 1);
     browser.shutdown(Shutdown::Write).unwrap();
     assert_eq!(browser.read(&mut [0]).unwrap(), 0, "the request has outlived its browser");
-    // Wait for less than a minute, because after that the server closes every disconnected client
-    // anyway.
+    // Wait for less than a minute, because after a minute the server removes every disconnected
+    // client anyway, which would hide a failure.
     poll(Duration::from_secs(45), || (server.clients.count() == 0).then_some(()))
         .expect("its client is closed");
 }
@@ -253,8 +253,8 @@ fn a_request_that_a_local_application_is_tricked_into_has_no_user() {
     let service = Service::start(&[("slowlog-log-slower-than", "0")]);
     assert_reply(&mut service.connect(), "GET hidden-key\r\n", "$-1\r\n");
     assert!(Browser::new(&service).get("/api/activity").to_string().contains("hidden-key"));
-    // Imitate request forgery through an application that fetches a URL, and through one that calls
-    // a webhook.
+    // Simulate two kinds of forged request: one sent by an application that fetches a URL, and one
+    // sent by an application that calls a webhook.
     for headers in ["", "Content-Type: application/json\r\n"] {
         let mut tricked = Browser::with(&service, &format!("Host: localhost\r\n{headers}"));
         let activity = tricked.get("/api/activity").to_string();

@@ -30,8 +30,8 @@ impl Planted {
         Planted { client: server.client(), server, subjects }
     }
 
-    /// Injects a panic into every later panic-isolated operation whose description starts with one
-    /// of `lines`.
+    /// Injects panics into the operations that the server runs with panic isolation. From now on,
+    /// such an operation panics if its description starts with any line of `lines`.
     fn plant(&self, lines: &str) {
         let new = self.subjects.with_extension("new");
         fs::write(&new, lines).unwrap();

@@ -11,7 +11,8 @@ use crate::small_disk::SmallDisk;
 
 /// Number of list items or keys in each request.
 const ITEMS: usize = 10_000;
-/// Number of requests. One index entry for each of their items would exceed the container's memory.
+/// Number of requests. It is large enough that the container would run out of memory if every item
+/// had its own index entry.
 const REQUESTS: usize = 800;
 
 /// A cgroup with a memory limit, and a directory for the store.
@@ -113,7 +114,7 @@ fn a_filter_that_exceeds_the_container_is_saved_and_loaded() {
     let container = Container::new();
     let server = container.start(&[]);
     let mut client = server.client();
-    // The first layer has 2 kB, and the second one about 70 MB.
+    // The filter's first layer takes 2 kB, and its second layer about 70 MB.
     client.call(&[b"BF.RESERVE", b"filter", b"0.01", b"1500", b"EXPANSION", b"30000"]);
     let items: Vec<String> = (0..2000).map(|number| number.to_string()).collect();
     let with_items = |command: &'static str| -> Vec<&str> {
@@ -282,7 +283,7 @@ fn files_stay_within_the_container_if_the_volume_is_full() {
 fn files_stay_within_the_container_if_no_directory_can_be_written() {
     let read_only = "mount -t tmpfs -o ro none /var/tmp && exec /proc/self/fd/3 \"$@\"";
     fill_container(8, |container, _, limit| {
-        // Open the server binary before mounting, because the mount may hide it.
+        // Open the server binary before mounting, because the mount may hide the binary's path.
         let prelude = format!(
             "echo $$ >{}/cgroup.procs || exit 1; export TMPDIR=/proc/sys; \
              exec unshare -m sh -c '{read_only}' sh \"$@\" 3<\"$0\"",

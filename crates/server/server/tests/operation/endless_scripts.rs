@@ -165,7 +165,8 @@ fn a_transaction_that_moves_changes_its_connection_and_loses_no_message() {
     assert_eq!(user.ask("ACL WHOAMI").text(), Some("ann"));
     assert!(user.ask("HIMPORT SET h fields 2").is_ok());
 
-    // Close the connection while the running transaction holds its subscriptions.
+    // Kill the connection while its subscriptions are held by the transaction that is still
+    // running.
     user.begin(&["SUBSCRIBE more", ENDLESS]);
     operator.await_script();
     operator.ask("CLIENT KILL USER ann");

@@ -42,8 +42,9 @@ fn fill(service: &Service, name: &str, keys: usize) -> u64 {
         let requests: String = (first..first + PIPELINE).map(set).collect();
         assert_reply(&mut client, &requests, &"+OK\r\n".repeat(PIPELINE));
         peak = peak.max(maxmemory_usage_bytes(service));
-        // Wait for backpressure to start, because writes continue until the eviction thread notices
-        // the excess, and that thread may be delayed.
+        // If usage is far above the limit, wait for backpressure to start. Writes are accepted
+        // until the eviction thread notices that the limit is exceeded, and that thread may be
+        // delayed.
         eventually("a large excess makes writes wait", || {
             maxmemory_usage_bytes(service) <= LIMIT + SEGMENT / 2
                 || service.server().data.write_admission() == WriteAdmission::Waiting

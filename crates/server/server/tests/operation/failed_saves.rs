@@ -143,8 +143,8 @@ fn a_seed_after_a_failed_save_replaces_the_data_only_if_the_operator_confirms() 
     for part in ["MiB free", "rm -r '"] {
         assert!(refusal.contains(part), "{refusal}");
     }
-    // `keep-replaced-data no` must not be taken as permission to replace the data, because a script
-    // may have copied the seed file in only because `dump.rdb` was missing.
+    // `keep-replaced-data no` must not be taken as permission to replace the data. A script may
+    // have copied the initial RDB file into the directory merely because `dump.rdb` was missing.
     let setting = [("keep-replaced-data", "no")];
     let refusal =
         Service::open_in(path, redis_config_sources(), &setting).err().unwrap().to_string();

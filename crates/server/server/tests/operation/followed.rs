@@ -368,7 +368,8 @@ fn a_replica_that_sends_sync_needs_no_acknowledgements() {
     replica.input.read_exact(&mut snapshot).unwrap();
     let () = run(&mut user, "SET a 1");
     replica.expect("SELECT 0, SET a 1");
-    // A single acknowledgement must not make the primary expect further ones and time out.
+    // Send a single acknowledgement. The primary must not start expecting regular ones, or it would
+    // disconnect this replica after a timeout.
     replica.acknowledge();
     std::thread::sleep(Duration::from_millis(1500));
     let () = run(&mut user, "SET b 2");

@@ -8,7 +8,8 @@ use crate::embedded::InProcessServer;
 
 /// Number of entries that fit in the index.
 const ROOM: u64 = 12_000;
-/// Number of elements that each write adds. Their records count as 3000 index entries.
+/// Number of elements that each write adds. Together, their records count as 3000 entries towards
+/// the index limit.
 const ELEMENTS: usize = 1000;
 const CACHE: &[(&str, &str)] = &[("maxmemory", "32mb"), ("maxmemory-policy", "allkeys-lru")];
 

@@ -102,7 +102,8 @@ impl Observer {
         self.note(Fields::read(&mut server.client()));
     }
 
-    /// Returns whether the field has been positive, or has changed between -1 and 0.
+    /// Returns whether the field counts as changed, which means that it was either seen with a
+    /// positive value or seen to switch between -1 and 0.
     fn has_changed(&self, name: &str) -> bool {
         self.0.get(name).is_some_and(|signs| signs.len() > 1 || signs.contains(&Sign::Positive))
     }
@@ -259,8 +260,8 @@ fn follow_a_faulty_source(observer: &mut Observer) {
     discovery.write_all(b"$0\r\n\r\n").unwrap();
     let (mut link, _) = source.accept().unwrap();
     observer.await_change(&replica, "master_link_down_since_seconds");
-    // Progress is reported after each batch, so the snapshot needs many keys. A checksum of 0 is
-    // not verified.
+    // The snapshot needs many keys, because the replica reports its progress only after each batch
+    // of keys. The snapshot ends with a checksum of 0, which disables checksum verification.
     let keys = (10_000..30_000).map(|key| format!("\0\x05{key}\x3f{}", "x".repeat(0x3f)));
     let end = b"\xff\0\0\0\0\0\0\0\0";
     let snapshot = [b"REDIS0009\xfe\0", keys.collect::<String>().as_bytes(), end].concat();
@@ -383,7 +384,8 @@ fn related_fields_agree() {
     let sent = Fields::read(&mut client);
     let received = Fields::read(&mut replica.client());
     assert!((100_000.0..110_000.0).contains(&sent.number("total_net_repl_output_bytes")));
-    // The replica also counts the replies to its handshake.
+    // The replica's byte count can be slightly higher, because it includes the replies received
+    // during the handshake.
     let handshake =
         received.number("total_net_repl_input_bytes") - sent.number("total_net_repl_output_bytes");
     assert!((0.0..100.0).contains(&handshake), "{handshake}");

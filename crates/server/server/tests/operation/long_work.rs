@@ -2,7 +2,7 @@
 //! cancelled when their client is killed.
 //!
 //! Each server has a single worker thread. The long commands would run far longer than the tests
-//! do, so receiving a reply to one shows that the operator had to wait for it.
+//! do. If one of them completes and returns a reply, it must therefore have made the operator wait.
 
 use aryavarth_testkit::{Connection, Reply, TestServer, eventually, quick_or_full};
 
@@ -21,8 +21,8 @@ fn text(client: &mut Connection, line: &str) -> String {
     String::from_utf8(text).unwrap()
 }
 
-/// Starts a server with the key `doc` and the users `ann` and `bob`. Returns it together with an
-/// operator's connection.
+/// Starts a server with the key `doc` and the users `ann` and `bob`. Returns the server and a
+/// connection for administrative commands.
 fn start() -> (TestServer, Connection) {
     let server = TestServer::new().set("io-threads", 1).start();
     let mut operator = server.client();
@@ -233,8 +233,8 @@ fn a_shutdown_refuses_the_jobs_that_wait() {
     server.kill();
 }
 
-/// Returns a subscriber with `count` patterns that are slow to compare with a long channel name of
-/// `a`s and do not match it.
+/// Returns a client that has subscribed to `count` patterns. Matching them against a long channel
+/// name that consists only of the letter `a` is slow and always fails.
 fn subscribe_slowly(server: &TestServer, count: usize) -> Connection {
     let mut subscriber = server.client();
     for number in 0..count {

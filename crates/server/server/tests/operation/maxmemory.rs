@@ -111,8 +111,8 @@ fn a_count_beside_writers_and_compaction_is_exact() {
 
 #[test]
 fn lists_count_no_more_than_in_redis() {
-    // Each list item must count as the 12 bytes that Redis needs for it, not as the 64 bytes of a
-    // record.
+    // Each list item must count toward `maxmemory` with the 12 bytes that Redis needs for it,
+    // rather than the 64 bytes of a record.
     let (service, mut client) = start("300kb", "allkeys-lru");
     let items: Vec<String> = (0..1200).map(|number| format!("item:{number:05}")).collect();
     each(&mut client, 0..20, &format!("RPUSH list# {}", items.join(" ")));
@@ -145,8 +145,8 @@ fn deleted_collections_evict_nothing() {
     assert_eq!(count(&mut client, "other"), 2000);
 }
 
-/// To make eviction as hard as possible, the keys that must be kept are the oldest ones, adjacent
-/// to each other, and in another database.
+/// To make it as hard as possible to evict the right keys, the keys that must be kept are the
+/// oldest ones, are stored next to each other, and are in a different database from the rest.
 #[test]
 fn each_policy_keeps_what_its_name_promises() {
     let value = text(500);

@@ -110,8 +110,9 @@ fn an_unknown_encoding_stops_the_start() {
     assert!(error.contains(wanted), "{error}");
 }
 
-/// Index definitions must be loaded after function libraries. A Redis that once replicated from
-/// this server stores older index definitions as libraries, which must not take precedence.
+/// Index definitions must be loaded after function libraries. A Redis server that once replicated
+/// from this server still holds older index definitions in the form of libraries, and those must
+/// not override the current definitions.
 #[test]
 fn indexes_load_after_libraries_even_without_keys() {
     let whole = fs::read(fixture("7.4", APPEND_ONLY[1])).unwrap();

@@ -135,7 +135,7 @@ fn folders_of_other_programs_are_no_store() {
         fs::create_dir(directory.path().join(name)).unwrap();
     }
     fs::write(directory.path().join("logs/access.log"), "GET /\n").unwrap();
-    // This file name could also belong to the log of a store in an early format.
+    // An early version of the store format used this same name for its log file.
     fs::write(directory.path().join("logs/1.log"), "").unwrap();
     let service = Service::start_in(directory.path()).unwrap();
     assert_eq!(connect_when_loaded(&service).get::<_, String>("string").unwrap(), "value");
@@ -389,7 +389,7 @@ fn a_client_receives_a_snapshot() {
 }
 
 /// The receiver reads nothing while the data is modified, so the snapshot is still stalled in the
-/// first database when the second one changes.
+/// first database when the second database changes.
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_snapshot_is_point_in_time_consistent() {

@@ -22,7 +22,7 @@ const LIMITS: &[&[&str]] = &[
     &["user default off"],
     &["user default on nopass ~other +get"],
 ];
-/// Commands with which a connected client imposes further limits at runtime.
+/// Commands that a connected client runs to impose further limits at runtime.
 const COMMANDS: &[&str] = &["CLIENT PAUSE 100000 WRITE", "CONFIG SET maxclients 1"];
 
 const LONG: usize = 3 << 19;

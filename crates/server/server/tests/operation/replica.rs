@@ -146,8 +146,8 @@ fn a_redis_is_followed_until_its_clients_move_here() {
     replica.await_offset(offset + SET_A.len());
 
     run(&mut user, "REPLICAOF NO ONE").unwrap();
-    // Send the transaction with which a Sentinel of the old Redis would try to make this server a
-    // replica again.
+    // Imitate a Sentinel of the old Redis deployment, which would send this transaction to turn
+    // this server back into a replica.
     let mut sentinel = client(&service);
     run(&mut sentinel, "MULTI").unwrap();
     run(&mut sentinel, &format!("SLAVEOF 127.0.0.1 {port}")).unwrap();

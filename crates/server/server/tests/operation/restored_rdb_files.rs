@@ -553,7 +553,7 @@ fn a_renamed_file_of_a_third_server_says_nothing_about_the_owner_of_a_store() {
     run_server_once(path, APPENDONLY_YES, &["SET a 1"]);
     named("b.rdb", &["SET b 1", NOSAVE]);
     named("c.rdb", &["SET c 1", NOSAVE]);
-    // Renumber the base file, as two rewrites of the same data within one second would.
+    // Renumber the base file. This simulates two AOF rewrites of the same data within one second.
     let base = |number| path.join(format!("appendonlydir/appendonly.aof.{number}.base.rdb"));
     fs::rename(base(1), base(2)).unwrap();
     assert_eq!(["b.rdb", "new.rdb", "c.rdb"].map(|name| named(name, &[])), ["b", "", "c"]);

@@ -161,7 +161,7 @@ fn replicas_resume_after_a_restart_of_their_primary() {
     pass();
     primary.restart();
     send(&primary, "RPUSH list b");
-    // A replica counts an expired key until its primary removes it.
+    // A replica includes an expired key in its key count until the primary removes the key.
     eventually("the expired key is removed", || {
         info_field(&replica, "db3").starts_with("keys=1,")
             && info_field(&replica, "db0").starts_with("keys=1,")

@@ -166,8 +166,8 @@ fn append_only_files_are_either_current_or_unloadable() {
     for name in APPEND_ONLY {
         assert_eq!(read_preserved_original(path, name), fs::read(fixture(name)).unwrap(), "{name}");
     }
-    // Start without `appendonly yes`, which as in Redis would keep the append-only files current
-    // despite `NOSAVE`.
+    // Start without `appendonly yes`. As in Redis, that setting would keep the append-only files up
+    // to date even with `NOSAVE`.
     let service = Service::start_in(path).unwrap();
     redis::cmd("SHUTDOWN").arg("NOSAVE").exec(&mut connect_when_loaded(&service)).unwrap_err();
     service.stop().unwrap();

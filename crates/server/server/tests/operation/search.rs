@@ -132,8 +132,8 @@ fn sample_backlogs(documents: usize, words: usize) -> Vec<usize> {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn writers_wait_for_an_index_that_is_behind() {
-    // Check the median, because peaks are unbounded: an index applies no backpressure while its
-    // thread sleeps or stalls.
+    // Check the median backlog rather than the maximum. The maximum is unbounded, because an index
+    // applies no backpressure while its thread sleeps or stalls.
     let mut backlogs = sample_backlogs(100_000, 200);
     backlogs.sort_unstable();
     let median = backlogs[backlogs.len() / 2];
@@ -188,8 +188,8 @@ fn searches_of_close_words_end_if_they_take_all_threads_or_one_transaction() {
     let words = "x ".repeat(1000) + "z";
     let endless = vec!["FT.SEARCH", "i", &words, "SLOP", "0", "TIMEOUT", "0"];
 
-    // The timeout rolls back the whole transaction, because Redis would return a partial result
-    // here rather than an error.
+    // The timeout rolls back the whole transaction. Redis would return a partial result here, so a
+    // client does not expect the search alone to fail.
     let transaction = [vec!["MULTI"], vec!["SET", "before", "1"], endless.clone(), vec!["EXEC"]];
     client.send_all(&transaction).unwrap();
     assert_error(
@@ -198,8 +198,8 @@ fn searches_of_close_words_end_if_they_take_all_threads_or_one_transaction() {
     );
     assert_eq!(run_command(client, "EXISTS before"), run_command(client, "EXISTS never-written"));
 
-    // The searches of a transaction must share one timeout. With 200 ms each, every short search
-    // would succeed and the loop would never end.
+    // All searches in a transaction must share one timeout. If each had its own 200 ms, every one
+    // of these short searches would succeed and the loop would never end.
     let script = "while true do redis.call('FT.SEARCH', 'i', 'x z', 'SLOP', 0, 'TIMEOUT', 0) end";
     run(client, "MULTI");
     assert!(!client.query(&["EVAL", script, "0"]).unwrap().has_error());
@@ -212,8 +212,8 @@ fn searches_of_close_words_end_if_they_take_all_threads_or_one_transaction() {
     run(client, "FT.CREATE j SCHEMA t TAG");
 }
 
-/// Creates a vector index, whose vectors stay in memory, and waits until the first index has
-/// flushed its buffer.
+/// Creates a vector index, which keeps its vectors in memory. Then waits until the server's first
+/// search index has flushed its write buffer to files.
 fn create_in_memory(client: &mut Connection, name_and_prefixes: &str) {
     run(
         client,
@@ -255,8 +255,8 @@ fn a_new_index_displaces_no_other() {
     create_in_memory(client, "old PREFIX 1 1:");
     let limit = first_index_stat(client, "memory") * 11 / 10;
     run(client, &format!("CONFIG SET search-max-memory {limit}"));
-    // The new index stays within its fair share of the memory limit, but still must not displace
-    // the old one.
+    // The new index must not take memory away from the old one, even though it needs less than its
+    // fair share of the limit.
     create_in_memory(client, "recent PREFIX 2 0:10 0:11");
     assert_error(&run_command(client, "FT.SEARCH recent *"), "OOM");
     run(client, "FT.SEARCH old *");

@@ -218,8 +218,8 @@ fn a_timeout_ends_the_expression_of_one_row() {
     expect(client, "FT.CREATE i SCHEMA n NUMERIC", "OK");
     call(client, "HSET a n 1 t", &"\u{e4}".repeat(500_000));
     expect_count(client, "i", 1);
-    // This expression takes several seconds for a single row, and nothing after it would check the
-    // timeout.
+    // This expression takes several seconds for a single row. No later step checks the timeout, so
+    // the timeout must be detected while the expression is being evaluated.
     let operand = format!("+strlen({}@t{})", "upper(lower(".repeat(14), "))".repeat(14));
     let line = format!("FT.AGGREGATE i * TIMEOUT 50 LOAD 1 t FILTER 0*(0{})", operand.repeat(60));
     expect(client, &line, "Timeout limit was reached");

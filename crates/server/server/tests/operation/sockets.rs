@@ -45,8 +45,8 @@ fn timer(service: &Service, stream: &TcpStream) -> Option<u64> {
     let peer = stream.local_addr().unwrap().port();
     let local = format!("0100007F:{port:04X}");
     let remote = format!("0100007F:{peer:04X}");
-    // Retry, because `/proc/net/tcp` may omit a socket while others change, and an unacknowledged
-    // reply hides the keepalive timer.
+    // Retry, because `/proc/net/tcp` may omit a socket while other sockets are changing, and an
+    // unacknowledged reply hides the keepalive timer.
     let field = aryavarth_testkit::wait_for_value("the socket is listed and idle", || {
         let all = std::fs::read_to_string("/proc/net/tcp").unwrap();
         let mut lines = all.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());

@@ -76,7 +76,8 @@ fn flushall_removes_a_million_keys() {
         assert_eq!(client.call("EXISTS key:0 key:999999"), Reply::Integer(0));
         over.store(true, Ordering::Relaxed);
     });
-    // This key may or may not exist, because its last write may have preceded the flush.
+    // This key may or may not exist, because it may have been written for the last time before the
+    // flush.
     client.call("DEL other:1");
     assert_eq!(client.call("DEL other:2"), Reply::Integer(1));
     assert_eq!(client.call("DBSIZE"), Reply::Integer(0));

@@ -1,6 +1,6 @@
-//! Tests stored values with a valid checksum but a wrong element count, as a bug in an earlier
-//! release might have written them. Such a value must never cause replies to be matched with the
-//! wrong requests.
+//! Tests stored values with a valid checksum but a wrong element count, which could result from a
+//! bug in an earlier release. Such a value must never cause replies to be matched with the wrong
+//! requests.
 
 use std::io::{Read, Write};
 

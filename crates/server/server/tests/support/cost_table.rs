@@ -20,8 +20,8 @@ const ITEM_BYTES: usize = 100;
 pub struct CostSection {
     pub name: &'static str,
     pub sizes: Vec<usize>,
-    /// The lines that populate a value, each as its kind (`fill` or `each`) and its command
-    /// template.
+    /// The lines of the cost table that populate the value. Each is a pair of the line's keyword
+    /// (`fill` or `each`) and its command template.
     fills: Vec<(&'static str, &'static str)>,
     /// The operations to measure, each consisting of one or more command templates.
     pub rows: Vec<Vec<&'static str>>,
@@ -45,8 +45,8 @@ pub fn sections() -> Vec<CostSection> {
     all
 }
 
-/// A value on the server whose update costs are measured, and the state used to expand the
-/// placeholders in its commands.
+/// A value on the server that is used to measure the cost of updates. This also holds the state
+/// needed to expand the placeholders in the measured commands.
 pub struct MeasuredValue {
     key: String,
     size: usize,

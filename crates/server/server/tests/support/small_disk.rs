@@ -13,16 +13,18 @@ const PREFIX: &str = "aryavarth-test";
 pub struct SmallDisk(PathBuf);
 
 impl SmallDisk {
-    /// Mounts a `tmpfs` of the given size at the path `place`. Requires root.
-    pub fn mount(place: &Path, megabytes: u32) -> SmallDisk {
+    /// Mounts a `tmpfs` of the given size at the path `mount_point`. Requires root.
+    pub fn mount(mount_point: &Path, megabytes: u32) -> SmallDisk {
         sweep();
-        std::fs::create_dir_all(place).unwrap();
+        std::fs::create_dir_all(mount_point).unwrap();
         let name = format!("{PREFIX}-{}", std::process::id());
         let size = format!("size={megabytes}m");
-        let mount =
-            Command::new("mount").args(["-t", "tmpfs", "-o", &size, &name]).arg(place).status();
-        assert!(mount.unwrap().success(), "`mount` failed at {}", place.display());
-        SmallDisk(place.to_owned())
+        let mount = Command::new("mount")
+            .args(["-t", "tmpfs", "-o", &size, &name])
+            .arg(mount_point)
+            .status();
+        assert!(mount.unwrap().success(), "`mount` failed at {}", mount_point.display());
+        SmallDisk(mount_point.to_owned())
     }
 
     /// Fills all remaining space on the volume with a ballast file.

@@ -49,20 +49,20 @@ impl TestDisk {
         Arc::new(TestDisk { disk, created, elapsed: Mutex::default(), gate: Arc::default() })
     }
 
-    pub fn advance_clock(&self, span: Duration) {
-        *self.elapsed.lock() += span;
+    pub fn advance_clock(&self, duration: Duration) {
+        *self.elapsed.lock() += duration;
     }
 
-    /// Calls `begin`, then waits until a background job is suspended at its `calls`-th file or
+    /// Calls `begin`, then waits until a background job is suspended at its `nth_read`-th file or
     /// clock read. The job resumes when the returned sender is dropped.
-    pub fn suspend_job(&self, calls: usize, begin: impl FnOnce()) -> Sender<()> {
-        self.hold("aryavarth-job", calls, begin)
+    pub fn suspend_job(&self, nth_read: usize, begin: impl FnOnce()) -> Sender<()> {
+        self.hold("aryavarth-job", nth_read, begin)
     }
 
-    /// Calls `begin`, then waits until a script thread is suspended at its `calls`-th file or clock
-    /// read. The script resumes when the returned sender is dropped.
-    pub fn suspend_script(&self, calls: usize, begin: impl FnOnce()) -> Sender<()> {
-        self.hold("aryavarth-lua", calls, begin)
+    /// Calls `begin`, then waits until a script thread is suspended at its `nth_read`-th file or
+    /// clock read. The script resumes when the returned sender is dropped.
+    pub fn suspend_script(&self, nth_read: usize, begin: impl FnOnce()) -> Sender<()> {
+        self.hold("aryavarth-lua", nth_read, begin)
     }
 
     fn hold(&self, threads: &'static str, calls: usize, begin: impl FnOnce()) -> Sender<()> {

@@ -221,8 +221,9 @@ impl<'a> ImageConfig<'a> {
     fn read_option_lists(&mut self) -> Result<(), ConfigProblem> {
         for name in OPTION_LISTS {
             let Some(given) = self.variables.get(&[name])? else { continue };
-            // The original images split on spaces without removing quotes, and Redis treats the
-            // value in `--save ""` as empty.
+            // Split on spaces without interpreting quotes, as the original container images do. The
+            // exception is an empty pair of quotes, as in `--save ""`, which Redis treats as an
+            // empty value.
             let words = given.text.split_whitespace();
             let words = words.map(|word| if matches!(word, "''" | "\"\"") { "" } else { word });
             let Ok(RedisInvocation::Serve(list)) =

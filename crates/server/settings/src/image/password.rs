@@ -17,8 +17,9 @@ pub fn apply(
 ) -> Result<Option<SecurityRequirement>, ConfigProblem> {
     let given = variables.get(NAMES);
     if config.has_password() {
-        // An unreadable password file is not an error here, because the container's command may
-        // have read it as root.
+        // An unreadable password file is not an error here, because a password is already
+        // configured. The container's command may have read the file as root and passed the
+        // password on.
         let differing = given.ok().flatten();
         let differing =
             differing.filter(|it| config.requirepass.reveal().is_some_and(|set| set != it.text));

@@ -1,14 +1,15 @@
 //! Maps the environment variables of Bitnami's images to Redis options.
 
-/// The condition under which an image variable is honored.
+/// The condition under which an environment variable of a container image takes effect.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum VariableCondition {
     Always,
-    /// Honored only if the container has no command of its own.
+    /// The variable is honored only if the container was started without an explicit command.
     NoCommand,
-    /// Honored only if `TLS_ENABLED` is yes.
+    /// The variable is honored only if `TLS_ENABLED` is set to `yes`.
     Tls,
-    /// Honored only if the container has no command and `REPLICATION_MODE` is set.
+    /// The variable is honored only if `REPLICATION_MODE` is set and the container was started
+    /// without a command.
     Replication,
 }
 
@@ -22,8 +23,9 @@ pub enum VariableFormat {
     Commands,
 }
 
-/// Maps the unprefixed names of a variable to a Redis option, with the value's format and the
-/// condition under which it applies.
+/// Maps an environment variable to a Redis option. The fields are the variable's names without
+/// their prefix, the name of the option, the format of the value, and the condition under which the
+/// variable applies.
 pub struct VariableMapping(
     pub &'static [&'static str],
     pub &'static str,
@@ -119,7 +121,8 @@ pub const FILES: [&str; 7] = [
     "/opt/bitnami/valkey/mounted-etc/overrides.conf",
 ];
 
-/// Variables that, in the absence of `REPLICATION_MODE`, are read only by Bitnami's Sentinel image.
+/// Environment variables that are specific to Bitnami's Sentinel image. Other images do not read
+/// them unless `REPLICATION_MODE` is set.
 pub const SENTINEL_VARIABLES: &[&str] = &[
     "MASTER_HOST",
     "MASTER_SET",

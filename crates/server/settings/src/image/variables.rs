@@ -1,5 +1,6 @@
-//! Reads an image variable under all its names: `REDIS_X`, `VALKEY_X`, and the files named by
-//! `REDIS_X_FILE` and `VALKEY_X_FILE`. If several are set, they must agree.
+//! Reads an environment variable of a container image, trying all of its names: `REDIS_X`,
+//! `VALKEY_X`, and the files named by `REDIS_X_FILE` and `VALKEY_X_FILE`. If several are set, they
+//! must agree.
 
 use std::collections::BTreeMap;
 use std::ffi::{OsStr, OsString};
@@ -33,9 +34,9 @@ impl VariableValue {
     }
 }
 
-pub fn env_var_error(variable: &str, what: impl Into<String>, advice: &str) -> ConfigProblem {
+pub fn env_var_error(variable: &str, problem: impl Into<String>, advice: &str) -> ConfigProblem {
     let place = SettingOrigin::Variable(variable.to_owned());
-    ConfigProblem { place, setting: None, what: what.into(), advice: Some(advice.to_owned()) }
+    ConfigProblem { place, setting: None, what: problem.into(), advice: Some(advice.to_owned()) }
 }
 
 impl<'a> Variables<'a> {
@@ -72,7 +73,9 @@ impl<'a> Variables<'a> {
         Ok(found.pop())
     }
 
-    /// Returns the full name of any form of `names` that is set, even to an empty value.
+    /// Returns the full name of a variable that is set, even to an empty value, and that matches
+    /// one of `names`. Each name is tried with every supported prefix, and with and without the
+    /// `_FILE` suffix.
     pub fn find_defined(&self, names: &[&str]) -> Option<String> {
         let mut all = spellings(names).flat_map(|name| [format!("{name}_FILE"), name]);
         all.find(|name| self.0.contains_key(name.as_str()))

@@ -14,8 +14,8 @@ use super::super::types::Switch;
 pub(super) struct ClusterOptions(BTreeMap<&'static str, (String, SettingOrigin)>);
 
 impl ClusterOptions {
-    pub fn record(&mut self, alias: &'static str, value: String, place: SettingOrigin) {
-        self.0.insert(alias, (value, place));
+    pub fn record(&mut self, alias: &'static str, value: String, origin: SettingOrigin) {
+        self.0.insert(alias, (value, origin));
     }
 
     /// Applies the collected options to `config` after all options have been read. As in Redis, a

@@ -1,5 +1,5 @@
-//! Options that are accepted but ignored, which Redis 8.8 and Valkey 9.1 add to those of Redis 7.
-//! Hidden options are included.
+//! Options that exist in Redis 8.8 or Valkey 9.1 but not in Redis 7, including hidden ones. This
+//! server accepts them but ignores them.
 
 use super::options::{INT, IgnoredOptionGroup, LONG, immutable_option, mutable_option};
 use super::rule::ValueRule::{Size, Switch, Text, Whole, Word, Words};

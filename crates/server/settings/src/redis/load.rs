@@ -82,8 +82,8 @@ pub struct Directive {
 }
 
 impl Directive {
-    pub fn new(words: &[&str], place: SettingOrigin) -> Directive {
-        Directive { words: words.iter().map(|word| (*word).to_owned()).collect(), place }
+    pub fn new(words: &[&str], origin: SettingOrigin) -> Directive {
+        Directive { words: words.iter().map(|word| (*word).to_owned()).collect(), place: origin }
     }
 }
 
@@ -107,8 +107,8 @@ pub fn load(
     for option in &arguments.options {
         loader.directive(option, SettingOrigin::Flag(without_value(&option[0]).to_owned()));
     }
-    // Skip overrides that are already on the command line, where a shell may have expanded the same
-    // variable.
+    // Skip overrides that also appear on the command line. An override comes from an environment
+    // variable, which a shell may already have expanded into arguments.
     for extra in overrides.iter().filter(|extra| !arguments.options.contains(&extra.words)) {
         loader.directive(&extra.words, extra.place.clone());
     }
@@ -338,8 +338,8 @@ impl Loader<'_> {
         Ok(())
     }
 
-    /// Clamps a number that Redis accepts but this server does not to the nearest bound, and
-    /// records a message for the log.
+    /// Handles a number that Redis accepts but that is out of range for this server. Clamps it to
+    /// the nearest bound and records a message for the log.
     fn nearest(&mut self, setting: &Setting, text: &str) -> Option<()> {
         let Bounds { least, most } =
             setting.bounds.filter(|_| CLAMPED_SETTINGS.contains(&setting.name))?;

@@ -1,9 +1,9 @@
 //! Redis options that have no equivalent setting here. Clients and tools set and read them, so
 //! their values are stored, but they have no effect.
 //!
-//! An option belongs here only if ignoring it is visible to clients solely through timing,
-//! statistics, or this server retaining or serving more. Any other option belongs in `table.rs` or
-//! `restricted.rs`.
+//! An option belongs here only if ignoring it is harmless to clients. They may notice different
+//! timing or statistics, or that this server retains or serves more than Redis would, but nothing
+//! else. Any other option belongs in `table.rs` or `restricted.rs`.
 
 use super::later_options::LATER_GROUPS;
 use super::restricted::RESTRICTED;
@@ -21,7 +21,7 @@ pub struct RedisOption {
     pub is_live: bool,
 }
 
-/// Options that have no effect for the same reason.
+/// A group of Redis options that this server ignores, all for the same reason.
 pub struct IgnoredOptionGroup {
     pub why: &'static str,
     pub options: &'static [RedisOption],

@@ -1,5 +1,5 @@
-//! Redis options that can request behavior that this server does not implement. Such values are
-//! rejected both at startup and by `CONFIG SET`, while the default is always accepted.
+//! Redis options for which only some values are supported. A value that requests unimplemented
+//! behavior is rejected, both at startup and by `CONFIG SET`. The default value is always accepted.
 
 use super::super::check::SettingConflict;
 use super::super::table::Config;
@@ -9,8 +9,8 @@ use super::rule::ValueRule::{Switch, Text, Whole, Word};
 
 pub struct RestrictedOption {
     pub option: RedisOption,
-    /// Returns whether a non-default value can be accepted, because the server already behaves as
-    /// that value asks.
+    /// Returns whether a non-default value is acceptable. It is if the server already behaves in
+    /// the way that the value requests.
     holds: fn(&Config, &str) -> bool,
     pub what: &'static str,
     pub advice: &'static str,

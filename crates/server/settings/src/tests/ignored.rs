@@ -13,8 +13,8 @@ const OBEYED: &str = "aof-load-truncated availability-zone hll-sparse-max-bytes 
 
 const CLUSTER: &str = "--cluster-enabled yes";
 
-/// Rejected configurations, each as the other options in effect, an option name and its rejected
-/// value.
+/// Configurations that must be rejected. Each tuple holds the other options in effect, the name of
+/// the option under test, and its rejected value.
 const REFUSED: [(&str, &str, &str); 20] = [
     ("", "replica-read-only", "no"),
     ("", "import-mode", "yes"),
@@ -99,9 +99,9 @@ fn a_node_announces_the_address_that_redis_would() {
     }
 }
 
-/// Fails when an option is added to the ignored list, to force a review. An option may only be
-/// ignored if clients can notice that solely through timing, statistics or extra data being
-/// retained. Any other option belongs in `table.rs` or `restricted.rs`.
+/// Fails when an option is added to the ignored list, to force a review. An option may be ignored
+/// only if the sole differences that clients can see are in timing, in statistics, or in extra data
+/// being retained. Any other option belongs in `table.rs` or `restricted.rs`.
 #[test]
 fn only_reviewed_options_are_ignored() {
     let ignored: Vec<&str> =

@@ -1,5 +1,5 @@
-//! Checks that however a security protection is requested, it either takes effect or startup fails
-//! with an error that names the source.
+//! Checks that a security setting is never silently ignored, no matter how it is specified. Either
+//! it takes effect, or startup fails with an error that says where it was specified.
 
 use self::Outcome::{Fails, Has};
 use crate::{Config, ConfigSources, RedisInvocation, Setting};

@@ -81,8 +81,8 @@ fn get_answers_as_redis_does() {
     }
     let none: Vec<(String, String)> = Vec::new();
     assert_eq!(live.get(&[b"nosuch", b"user"], prefix), none);
-    // An exact name is echoed as it was sent, a pattern returns canonical names, and no setting
-    // appears twice.
+    // A setting that is requested by its exact name is returned with the client's spelling, whereas
+    // one that matches a pattern is returned under its canonical name. No setting appears twice.
     let found = live.get(&[b"MAXCLIENTS", b"MAXC*", b"slowlog-l*", b"slowlog-m*"], prefix);
     let names: Vec<&str> = found.iter().map(|(name, _)| name.as_str()).collect();
     assert_eq!(names, ["MAXCLIENTS", "slowlog-log-slower-than", "slowlog-max-len"]);

@@ -4,8 +4,8 @@ use super::super::kind::{SettingType, TomlValue, parse_list, toml_string_array};
 use super::super::refusal::InvalidValue;
 use super::super::setting::Bounds;
 
-/// Maximum number of master names. Each name has its own events, so this bounds how much a failover
-/// sends to a subscriber.
+/// Maximum number of master names. A failover publishes separate events for each name, so this also
+/// limits the number of events that a subscriber receives.
 const MAX_NAMES: usize = 16;
 const MAX_LENGTH: usize = 128;
 

@@ -162,7 +162,8 @@ words! {
 }
 
 words! {
-    /// The oldest Redis or Valkey release that can load the RDB file.
+    /// The format of the RDB file, identified by the oldest Redis or Valkey release that can load
+    /// it.
     pub enum RdbFormat {
         /// Uses the oldest format that preserves all data.
         Auto = "auto",

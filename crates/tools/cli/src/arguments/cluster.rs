@@ -181,9 +181,9 @@ impl StartArgs {
     /// Maximum number of nodes on one machine.
     pub const MAX_NODES: u16 = 16;
 
-    /// Returns the data directory of node `number` under the parent directory `all`. Nodes are
+    /// Returns the data directory of node `number` under `parent_directory`. Nodes are
     /// numbered from 1.
-    pub fn node_directory(&self, all: &std::path::Path, number: u16) -> PathBuf {
-        all.join(format!("node-{number}"))
+    pub fn node_directory(&self, parent_directory: &std::path::Path, number: u16) -> PathBuf {
+        parent_directory.join(format!("node-{number}"))
     }
 }

@@ -45,8 +45,8 @@ pub struct KeyRangeArgs {
 
 impl KeyRangeArgs {
     /// Returns the decoded `--from` and `--to` keys, in that order.
-    pub fn bounds(&self, spelling: KeyEncoding) -> Result<[Option<Vec<u8>>; 2]> {
-        let key = |text: &Option<OsString>| text.as_ref().map(|text| spelling.decode_key(text));
+    pub fn bounds(&self, encoding: KeyEncoding) -> Result<[Option<Vec<u8>>; 2]> {
+        let key = |text: &Option<OsString>| text.as_ref().map(|text| encoding.decode_key(text));
         Ok([key(&self.from).transpose()?, key(&self.to).transpose()?])
     }
 }

@@ -31,11 +31,15 @@ pub struct RedisCliTarget {
 }
 
 impl RedisCliTarget {
-    /// Merges these options into `server`. `typed` is the value of `--addr` if it was given on the
-    /// command line. An address from the environment is replaced entirely, so that its credentials
-    /// are never sent to a different server.
-    pub fn apply(&self, server: &mut ConnectionArgs, typed: Option<&str>) -> Result<(), String> {
-        server.addr = self.address(typed)?.or(server.addr.take());
+    /// Merges these options into `server`. `explicit_address` is the value of `--addr` if it was
+    /// given on the command line. An address from the environment is replaced entirely, so that its
+    /// credentials are never sent to a different server.
+    pub fn apply(
+        &self,
+        server: &mut ConnectionArgs,
+        explicit_address: Option<&str>,
+    ) -> Result<(), String> {
+        server.addr = self.address(explicit_address)?.or(server.addr.take());
         server.password = self.auth.clone().or(server.password.take());
         Ok(())
     }

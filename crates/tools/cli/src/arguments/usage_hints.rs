@@ -103,15 +103,18 @@ fn tip(command: &Command, words: &[OsString], error: &Error) -> Option<&'static 
 }
 
 /// Rejects connection options that are placed after the Redis command, where `cli` would send them
-/// to the server as data. `sent` is the trailing part of `words` that forms the command.
-pub fn reject_misplaced_options(words: &[OsString], sent: &[OsString]) -> Result<(), String> {
-    if words.iter().nth_back(sent.len()).is_some_and(|word| word == "--") {
+/// to the server as data. `command_words` is the trailing part of `words` that forms the command.
+pub fn reject_misplaced_options(
+    words: &[OsString],
+    command_words: &[OsString],
+) -> Result<(), String> {
+    if words.iter().nth_back(command_words.len()).is_some_and(|word| word == "--") {
         return Ok(());
     }
-    for (at, word) in sent.iter().enumerate() {
+    for (at, word) in command_words.iter().enumerate() {
         let word = word.to_string_lossy();
         let name = word.split('=').next().unwrap_or_default();
-        let next = sent.get(at + 1).and_then(|next| next.to_str()).unwrap_or_default();
+        let next = command_words.get(at + 1).and_then(|next| next.to_str()).unwrap_or_default();
         // `-p` and `-u` could easily be data, so treat them as options only if a plausible port or
         // URL follows.
         let is_option = match name {

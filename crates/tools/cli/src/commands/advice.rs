@@ -55,8 +55,9 @@ impl Context {
         failure.with_default_hint_for(Exit::Locked, advice)
     }
 
-    /// Warns that a directory is being used although a server is listening at the default address.
-    /// A user who specified neither may have meant the server.
+    /// Prints a warning if the command uses a store directory while a server is listening at the
+    /// default address. A user who passed neither `--dir` nor `--addr` may have meant to use that
+    /// server.
     pub fn warn_if_local_server_running(&self, style: OutputStyle) {
         let StoreLocation::Directory(directory) = &self.location else { return };
         if self.needs_directory() {
@@ -123,7 +124,7 @@ mod tests {
         assert!(
             warning.starts_with(&format!("using the store in /data, not the server at {server}"))
         );
-        // No socket can listen at port 0.
+        // Port 0 stands in for an address without a server, because no socket can listen on it.
         assert_eq!(
             unused_server_warning((Ipv4Addr::LOCALHOST, 0).into(), Path::new("/data")),
             None

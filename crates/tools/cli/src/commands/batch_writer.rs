@@ -216,7 +216,7 @@ impl<'a> BatchWriter<'a> {
     }
 
     /// Adds to the count of stored records. Records stored after a failure are counted separately,
-    /// because the user resumes the import from `stored`.
+    /// because `stored` must remain the position from which the user can resume the import.
     fn count(&mut self, records: u64) {
         *self.beyond.as_mut().unwrap_or(&mut self.stored) += records;
     }

@@ -143,12 +143,12 @@ struct Source {
     pattern: Option<Vec<u8>>,
     times: ExpiryCommand,
     changes: ChangeTracker,
-    /// The keys copied so far, tracked only when a single database was requested. Change
-    /// notifications do not name the database, so a key that appears deleted may belong to a
-    /// different one.
+    /// The keys copied so far. They are tracked only if a single database was requested. Change
+    /// notifications do not name the database, so this set is needed to tell a deleted key from one
+    /// that belongs to a different database.
     copied: Option<SeenKeys>,
-    /// The source's count of expired keys at the start of the last pass over changed keys, if
-    /// available.
+    /// The number of expired keys that the source reported when the most recent pass over the
+    /// changed keys began, if available.
     expired: Option<u64>,
     /// The source's count of write commands at the start of the last pass over changed keys, if
     /// available. It is only recorded when several databases are copied.
@@ -212,15 +212,17 @@ impl Source {
             keys.retain(|key| self.copied.as_mut().is_none_or(|copied| copied.remove(key)));
             gone += keys.len() as u64;
         }
-        // If no write has occurred, the notification must be about a key of the same name that
-        // disappeared from another database.
+        // These keys were reported as changed but still exist. If the source has run no write
+        // command, each notification must refer to a key with the same name that disappeared from
+        // another database.
         if present > 0
             && self.writes.is_some()
             && self.changes.write_command_count()? == self.writes
         {
             gone += std::mem::take(&mut present);
         }
-        // Discount keys that merely expired, because they will expire in the target as well.
+        // Do not count keys that disappeared only because they expired. They will expire in the
+        // target as well.
         if gone > 0 {
             let expired = self.changes.expired_key_count()?.zip(self.expired);
             gone = gone.saturating_sub(expired.map_or(0, |(now, before)| now - before.min(now)));
@@ -275,8 +277,9 @@ impl Copy<'_, '_> {
         let begun = now();
         let mut entries = Vec::new();
         loop {
-            // Check the deadline before copying the changed keys rather than afterwards, because a
-            // single slow pass does not prove that clients are still writing.
+            // Check the deadline before copying the changed keys rather than afterwards. Otherwise
+            // a single slow pass could use up the time and make the copy fail, even if clients have
+            // already stopped writing.
             let is_last = begun.elapsed() > FOLLOW_TIMEOUT;
             self.copy_catalog(link, &mut entries)?;
             self.filler.submit()?;
@@ -296,7 +299,7 @@ impl Copy<'_, '_> {
     }
 
     /// Selects `database` on both the source and the target. If only one database is being copied,
-    /// it goes to the target database that the user selected instead.
+    /// the target instead uses the database that the user chose.
     fn select(&mut self, link: &mut ServerConnection, database: Option<u64>) -> Result<()> {
         database.map_or(Ok(()), |database| link.select(database))?;
         let is_alone = self.source.databases.len() <= 1;

@@ -24,7 +24,8 @@ enum Indexes {
 pub struct DefinitionImporter {
     if_exists: ConflictPolicy,
     indexes: Indexes,
-    /// The definitions added by this import, which it is allowed to overwrite with newer versions.
+    /// The definitions that this import has added. The import may overwrite them with newer
+    /// versions.
     own: BTreeSet<String>,
     style: OutputStyle,
 }
@@ -53,14 +54,18 @@ impl DefinitionImporter {
 
     /// Adds a library or index definition if it applies to this import. Prints a warning and
     /// returns `false` if the target cannot accept it.
-    pub fn add(&mut self, entry: &CatalogEntry, filler: &mut BatchWriter<'_>) -> Result<bool> {
+    pub fn add(
+        &mut self,
+        entry: &CatalogEntry,
+        batch_writer: &mut BatchWriter<'_>,
+    ) -> Result<bool> {
         let title = display_name(entry);
         let if_exists =
             if self.own.contains(&title) { ConflictPolicy::Replace } else { self.if_exists };
         let why = match self.indexes {
             Indexes::OtherSource if entry.is_index() => return Ok(true),
             Indexes::OtherTarget if entry.is_index() => "only database 0 has indexes",
-            _ => match (filler.add_catalog_entry(entry, if_exists)?, if_exists) {
+            _ => match (batch_writer.add_catalog_entry(entry, if_exists)?, if_exists) {
                 (AddEntryOutcome::Yes, _) => {
                     self.own.insert(title);
                     return Ok(true);
@@ -77,8 +82,8 @@ impl DefinitionImporter {
         Ok(false)
     }
 
-    pub fn warn(&self, entry: &CatalogEntry, why: &str) {
-        warn(self.style, Exit::Input, &format!("skipped {}: {why}", display_name(entry)));
+    pub fn warn(&self, entry: &CatalogEntry, reason: &str) {
+        warn(self.style, Exit::Input, &format!("skipped {}: {reason}", display_name(entry)));
     }
 }
 

@@ -152,7 +152,8 @@ fn refuse_foreign(
     };
     let import = context.command_line().append_unquoted("import");
     let (what, advice) = match kind {
-        // Leave JSON input to these parsers, which either accept it or report the offending line.
+        // Do not reject JSON input if the format is `jsonl` or `tsv`. Those parsers either accept
+        // it or report the offending line.
         NonTextFileKind::Json if matches!(format, Some(Format::Jsonl | Format::Tsv)) => {
             return Ok(());
         }
@@ -247,7 +248,8 @@ fn read(
     Ok(item)
 }
 
-/// Waits until all submitted records are stored, including those before an invalid line.
+/// Waits until all submitted records are stored. If reading stopped at an invalid line, the records
+/// before that line are still stored.
 fn finish(filler: &mut BatchWriter<'_>, read: std::result::Result<(), Stop>) -> Result<()> {
     let read = match read {
         Ok(()) => filler.submit().map_err(Stop::Failed),

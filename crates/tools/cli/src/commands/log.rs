@@ -2,8 +2,8 @@
 //!
 //! A server stores a large collection as a root record plus separate records for its elements. For
 //! a root record, `log` prints the collection's current contents. The element records themselves
-//! are shown only with `--physical` or `--keyspace elements`, and the `changes` keyspace is hidden
-//! in the same way.
+//! are shown only with `--physical` or `--keyspace elements`. The `changes` keyspace is likewise
+//! hidden by default.
 
 use std::borrow::Cow;
 use std::fmt::Write as _;

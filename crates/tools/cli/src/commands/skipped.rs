@@ -74,9 +74,9 @@ impl SkipReport {
         &mut self,
         entry: &CatalogEntry,
         definitions: &mut DefinitionImporter,
-        filler: &mut BatchWriter<'_>,
+        batch_writer: &mut BatchWriter<'_>,
     ) -> Result<()> {
-        match definitions.add(entry, filler) {
+        match definitions.add(entry, batch_writer) {
             Ok(true) => return Ok(()),
             Ok(false) => {}
             Err(Failure::Reported { exit: Exit::Refused | Exit::Usage, message, .. }) => {
@@ -157,8 +157,8 @@ impl SkipReport {
     /// `--skip-unreadable` was given. Other losses, such as keys of unknown types, are errors with
     /// `--strict` and warnings otherwise.
     pub fn warn_or_fail(&self, arguments: &ImportArgs, style: OutputStyle) -> Result<()> {
-        // A warning has already been printed if the source refused to list its libraries, so that
-        // case only counts as a loss with `--strict`.
+        // If the source refused to list its function libraries, a warning has already been printed.
+        // Report that case here only with `--strict`, which makes it an error.
         let are_skipped = self.libraries > 0 || self.libraries_unknown && arguments.strict;
         let message = match self.unfit() {
             0 if are_skipped => "libraries of functions were not copied".to_owned(),

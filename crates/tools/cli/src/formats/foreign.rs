@@ -16,15 +16,15 @@ impl NonTextFileKind {
     pub const DETECTION_LENGTH: usize = 16;
 
     /// Detects the kind of file from its first bytes. Returns `None` if it may be plain text.
-    pub fn detect(start: &[u8]) -> Option<NonTextFileKind> {
+    pub fn detect(first_bytes: &[u8]) -> Option<NonTextFileKind> {
         const COMPRESSED: [&[u8]; 5] =
             [b"PK\x03\x04", b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ\0", b"BZh91AY&SY"];
-        if is_request(start) {
+        if is_request(first_bytes) {
             Some(NonTextFileKind::AppendOnly)
-        } else if COMPRESSED.iter().any(|magic| start.starts_with(magic)) {
+        } else if COMPRESSED.iter().any(|magic| first_bytes.starts_with(magic)) {
             Some(NonTextFileKind::Compressed)
         } else {
-            start.starts_with(b"{\"").then_some(NonTextFileKind::Json)
+            first_bytes.starts_with(b"{\"").then_some(NonTextFileKind::Json)
         }
     }
 }

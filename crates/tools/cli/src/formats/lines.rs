@@ -3,8 +3,8 @@
 use super::Operation;
 use crate::store::Record;
 
-pub fn parse(line: &[u8], number: u64) -> Operation {
-    let key = number.to_string().into_bytes();
+pub fn parse(line: &[u8], line_number: u64) -> Operation {
+    let key = line_number.to_string().into_bytes();
     Operation::set(key, line.to_vec())
 }
 

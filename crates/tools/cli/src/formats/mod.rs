@@ -95,14 +95,14 @@ impl ValueEnum for ExportFormat {
 impl ExportFormat {
     /// Infers the export format from a file name. Fails in the same cases as
     /// [`Format::from_file_name`].
-    pub fn from_file_name(place: &FileArg) -> std::result::Result<ExportFormat, Failure> {
-        match place {
+    pub fn from_file_name(file: &FileArg) -> std::result::Result<ExportFormat, Failure> {
+        match file {
             FileArg::File(path)
                 if path.extension().is_some_and(|it| it.eq_ignore_ascii_case("rdb")) =>
             {
                 Ok(ExportFormat::Rdb(rdb::Format::Redis8_6))
             }
-            _ => Format::from_file_name(place).map(ExportFormat::Records),
+            _ => Format::from_file_name(file).map(ExportFormat::Records),
         }
     }
 }
@@ -164,8 +164,8 @@ impl Format {
     /// Infers the format from a file name. There is deliberately no fallback, because a wrong guess
     /// would lose data on export or create bogus records on import. Fails with [`Exit::Usage`] if
     /// the extension is unknown.
-    pub fn from_file_name(place: &FileArg) -> std::result::Result<Format, Failure> {
-        Format::of_extension(place).ok_or_else(|| {
+    pub fn from_file_name(file: &FileArg) -> std::result::Result<Format, Failure> {
+        Format::of_extension(file).ok_or_else(|| {
             let text = "unknown format: use a file name that ends in .jsonl, .tsv or .txt, or the option --format";
             Failure::new(Exit::Usage, text)
         })
@@ -182,11 +182,11 @@ impl Format {
         }
     }
 
-    /// Returns the part of `record` that would be lost by writing it as line `number` in this
+    /// Returns the part of `record` that would be lost by writing it as line `line_number` in this
     /// format.
-    pub fn detect_data_loss(self, record: &Record, number: u64) -> Option<FormatDataLoss> {
+    pub fn detect_data_loss(self, record: &Record, line_number: u64) -> Option<FormatDataLoss> {
         match self {
-            Format::Lines if record.key != number.to_string().as_bytes() => {
+            Format::Lines if record.key != line_number.to_string().as_bytes() => {
                 Some(FormatDataLoss::Key)
             }
             Format::Tsv | Format::Lines if record.expires_at.is_some() => {

@@ -111,19 +111,19 @@ struct Sample {
 
 /// Prints the largest key of each type and a summary or, for `--hotkeys`, the most frequently
 /// accessed keys.
-pub fn print_top_keys(options: &Options, measure: KeyMetric, output: &mut Output) -> Result<()> {
+pub fn print_top_keys(options: &Options, metric: KeyMetric, output: &mut Output) -> Result<()> {
     let mut link = options.endpoint.connect()?;
     let Value::Integer(all) = checked(link.try_query(&cmd("DBSIZE"), CommandAccess::Reads)?)?
     else {
         return Err(failure("Error: unexpected reply to DBSIZE"));
     };
-    let sought = if measure == KeyMetric::Uses { "hot keys" } else { "biggest keys" };
+    let sought = if metric == KeyMetric::Uses { "hot keys" } else { "biggest keys" };
     output.write_line(&format!(
         "\n# Reading all keys in search of the {sought}.\n\
          # To reduce the load on the server, add -i SECONDS:\n\
          # the search then pauses after every 100 pages.\n"
     ))?;
-    if measure == KeyMetric::Uses {
+    if metric == KeyMetric::Uses {
         return most_used(&mut link, options, output);
     }
     let mut samples: BTreeMap<&str, Sample> = BTreeMap::new();
@@ -139,7 +139,7 @@ pub fn print_top_keys(options: &Options, measure: KeyMetric, output: &mut Output
         // Skip keys without a known type, such as those deleted since the scan.
         let known: Vec<_> =
             keys.iter().zip(known).filter_map(|(key, kind)| Some((key, kind?))).collect();
-        let sizes = known.iter().map(|(key, info)| match (measure, info.length) {
+        let sizes = known.iter().map(|(key, info)| match (metric, info.length) {
             (KeyMetric::Elements, Some(length)) => cmd(length.command).arg(key),
             _ => match options.memory_samples {
                 Some(samples) => {
@@ -160,7 +160,7 @@ pub fn print_top_keys(options: &Options, measure: KeyMetric, output: &mut Output
             sampled += 1;
             if sample.largest.as_ref().is_none_or(|(largest, _)| size > *largest) {
                 let name_of_key = quote_bytes(key);
-                let unit = unit_of(measure, info);
+                let unit = unit_of(metric, info);
                 output.write_line(&format!(
                     "[{percent:05.2}%] Biggest {name:<6} found so far '{name_of_key}' with {size} {unit}"
                 ))?;
@@ -169,7 +169,7 @@ pub fn print_top_keys(options: &Options, measure: KeyMetric, output: &mut Output
         }
         output.flush()
     })?;
-    summary(measure, &samples, sampled, length, output)
+    summary(metric, &samples, sampled, length, output)
 }
 
 fn unit_of(measure: KeyMetric, info: &TypeInfo) -> &'static str {

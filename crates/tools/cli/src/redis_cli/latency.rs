@@ -51,10 +51,10 @@ impl Samples {
 
 /// Measures latency until interrupted or, if the output is not a terminal, once for `-i` seconds.
 #[expect(clippy::disallowed_methods, reason = "measures a server, which is no part of the store")]
-pub fn run(options: &Options, has_history: bool, output: &mut Output) -> Result<()> {
+pub fn run(options: &Options, show_history: bool, output: &mut Output) -> Result<()> {
     let mut link = options.endpoint.connect()?;
     let is_live = io::stdout().is_terminal() && options.form == ReplyFormat::Formatted;
-    let usual = if has_history { HISTORY } else { ONCE };
+    let usual = if show_history { HISTORY } else { ONCE };
     let range = if options.interval.is_zero() { usual } else { options.interval };
     let mut samples = Samples::NONE;
     let mut began = Instant::now();
@@ -69,11 +69,11 @@ pub fn run(options: &Options, has_history: bool, output: &mut Output) -> Result<
                 format!("\x1b[0G\x1b[2K{}", samples.shown(&options.form)).as_bytes(),
             )?;
         }
-        if elapsed >= range && (has_history || !is_live) {
+        if elapsed >= range && (show_history || !is_live) {
             let end = format!(" -- {:.2} seconds range", elapsed.as_secs_f64());
             let shown = if is_live { String::new() } else { samples.shown(&options.form) };
-            output.write_line(&(shown + if has_history { &end } else { "" }))?;
-            if !has_history {
+            output.write_line(&(shown + if show_history { &end } else { "" }))?;
+            if !show_history {
                 return Ok(());
             }
             (samples, began) = (Samples::NONE, Instant::now());

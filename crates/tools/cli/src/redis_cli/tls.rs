@@ -81,8 +81,8 @@ impl ServerCertVerifier for Verifier {
     ) -> std::result::Result<ServerCertVerified, Error> {
         let Some(chain) = &self.chain else { return Ok(ServerCertVerified::assertion()) };
         match chain.verify_server_cert(certificate, intermediates, name, stapled, now) {
-            // A name mismatch can be ignored here, because the name is only checked after the chain
-            // has been verified.
+            // A host name mismatch can be ignored here. It implies that the certificate chain is
+            // valid, because the name is checked only after the chain has been verified.
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
             )) => Ok(ServerCertVerified::assertion()),

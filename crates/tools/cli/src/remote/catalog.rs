@@ -1,4 +1,4 @@
-//! Reads and adds a server's function libraries and search index definitions.
+//! Reads function libraries and search index definitions from a server, and adds them to a server.
 
 use std::slice;
 
@@ -40,8 +40,8 @@ pub fn fetch_indexes(link: &mut ServerConnection) -> Result<Vec<CatalogEntry>> {
     expect_array("FT._DUMP", reply, link.name())?.into_iter().map(entry).collect()
 }
 
-/// Adds a function library or index definition to the server. For Redis, an index is encoded as a
-/// library, as it is in RDB files.
+/// Adds a function library or index definition to the server. If the server is Redis, an index
+/// definition is encoded as a function library, just as it is in RDB files.
 pub(super) fn add(
     link: &mut ServerConnection,
     entry: &CatalogEntry,
@@ -87,8 +87,8 @@ fn ask_if_known(link: &mut ServerConnection, command: &Command) -> Result<Option
     }
 }
 
-/// Returns whether the server may have catalog entries even though it does not recognize `command`,
-/// for example because of `rename-command`.
+/// Returns whether the server may have catalog entries even though it does not recognize `command`.
+/// This can happen, for example, if the command was renamed with `rename-command`.
 fn has_catalog(link: &mut ServerConnection, command: &Command) -> bool {
     if ServerKind::detect(link).is_some_and(|kind| kind != ServerKind::Redis) {
         return true;

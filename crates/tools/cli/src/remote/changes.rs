@@ -47,8 +47,8 @@ pub struct TrackedNode {
 enum DetectionMethod {
     /// The server pushes the names of changed keys through `CLIENT TRACKING`.
     Tracking,
-    /// Writes are detected from command statistics. Holds the names of all write commands and their
-    /// initial total call count.
+    /// Writes are detected from the server's command statistics. `writes` holds the names of all
+    /// write commands, and `calls` is their total call count when tracking began.
     Statistics { writes: HashSet<String>, calls: u64 },
     /// Changes cannot be detected, because the server permits neither tracking nor statistics.
     Nothing,
@@ -197,8 +197,8 @@ impl TrackedNode {
         std::mem::take(&mut self.keys).into_iter().collect()
     }
 
-    /// Takes ownership of the [`read_connection`](TrackedNode::read_connection) connection. Return it afterwards with
-    /// `restore_read_connection`.
+    /// Takes ownership of the connection that [`read_connection`](TrackedNode::read_connection)
+    /// returns. Give it back afterwards with `restore_read_connection`.
     pub fn take_read_connection(&mut self) -> Result<ServerConnection> {
         self.read_connection()?;
         Ok(self.reader.take().expect("it was opened"))

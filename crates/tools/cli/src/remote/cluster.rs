@@ -61,8 +61,8 @@ impl SlotLeaders {
         }
     }
 
-    /// Fetches the slot leaders like [`fetch`](SlotLeaders::fetch), but waits until every slot has a
-    /// reachable leader.
+    /// Fetches the slot leaders like [`fetch`](SlotLeaders::fetch), but waits until every slot has
+    /// a reachable leader.
     pub fn wait_for_all_leaders(link: &mut ServerConnection) -> Result<Option<SlotLeaders>> {
         retry_across_failovers(link, |link, _| reachable(link))
     }
@@ -165,8 +165,8 @@ pub fn retry_across_failovers<T>(
         && !nodes.is_empty()
         && wait.wait_for_retry()
     {
-        // Reconnect to the next node, because the old connection may have unread replies and its
-        // node may be partitioned.
+        // Open a new connection, because the old one may have unread replies. Use the next node,
+        // because the previous one may be cut off by a network partition.
         nodes.rotate_left(1);
         let endpoint =
             Endpoint { others: nodes[1..].to_vec(), ..link.endpoint().for_node(&nodes[0]) };

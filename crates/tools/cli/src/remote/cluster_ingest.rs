@@ -29,7 +29,8 @@ use crate::failure::{Failure, Result};
 use crate::formats::Operation;
 use crate::store::{AddEntryOutcome, Batch, BatchOutcome, RejectedRecord};
 
-/// Maximum number of attempts for a write that no node accepts, which amounts to ten seconds.
+/// Maximum number of attempts for a write that no node accepts. All attempts together take about
+/// ten seconds.
 const MAX_TRIES: usize = 100;
 
 pub struct ClusterIngest {

@@ -13,7 +13,8 @@ use crate::failure::Failure;
 /// Selects whether connections and output follow the conventions of `aryavarth` or `redis-cli`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CliFlavor {
-    /// Native behavior, in which failures carry hints and distinct exit codes.
+    /// The behavior of the `aryavarth` CLI, whose errors include hints and have distinct exit
+    /// codes.
     Aryavarth,
     /// Emulates `redis-cli`: errors use the wording that scripts search for, the connection stays
     /// open after failed authentication, and replies have no timeout.

@@ -27,9 +27,10 @@ const FROM_PASSWORD_VARIABLE: &str = "ARYAVARTH_FROM_PASSWORD";
 /// How the user specified a server, so that hints suggest only the options that apply to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EndpointOrigin {
-    /// Specified with `--addr`, together with options such as `--user` and `--tls`.
+    /// The server was specified with `--addr`, so options such as `--user` and `--tls` apply to it.
     Options,
-    /// Specified as the URL of `import --from`, to which only the certificate options apply.
+    /// Specified as a URL with `import --from`. Of the connection options, only those for
+    /// certificates apply to such an endpoint.
     Url,
 }
 
@@ -190,12 +191,12 @@ impl Endpoint {
     }
 
     /// Returns an endpoint for another node of the same cluster, with the same credentials.
-    pub fn for_node(&self, place: &NodeAddress) -> Endpoint {
+    pub fn for_node(&self, address: &NodeAddress) -> Endpoint {
         let mut other = Endpoint { others: Vec::new(), ..self.clone() };
-        if !place.host.is_empty() {
-            other.address.host.clone_from(&place.host);
+        if !address.host.is_empty() {
+            other.address.host.clone_from(&address.host);
         }
-        other.address.port = place.port;
+        other.address.port = address.port;
         other
     }
 
@@ -266,19 +267,20 @@ fn variable(name: &str) -> Option<Vec<u8>> {
 
 /// Warns that a password on the command line is visible to other users, unless `--no-auth-warning`
 /// was given.
-pub fn warn_about_visible_password(place: &str, style: OutputStyle) {
+pub fn warn_about_visible_password(password_source: &str, style: OutputStyle) {
     if aryavarth_diagnostics::arguments::original_arguments()
         .iter()
         .any(|word| word == "--no-auth-warning")
     {
         return;
     }
-    let instead = match place {
+    let instead = match password_source {
         "--from" => format!("use the variable {FROM_PASSWORD_VARIABLE}"),
         _ => format!("use --password-file or the variable {PASSWORD_VARIABLE}"),
     };
-    let message =
-        format!("other users of this machine can read the password in {place}: {instead}");
+    let message = format!(
+        "other users of this machine can read the password in {password_source}: {instead}"
+    );
     warn(style, Exit::Usage, &message);
 }
 

@@ -69,7 +69,8 @@ impl RemoteIngest {
 
     fn send(&mut self, operations: &[Operation]) -> Result<()> {
         let mut packed = Vec::new();
-        // A single record is atomic on its own, and is allowed to be larger outside a transaction.
+        // Send a single record without a transaction. One command is already atomic, and the size
+        // limit is higher outside a transaction.
         let is_alone = operations.len() == 1;
         if !is_alone {
             cmd("MULTI").encode_into(&mut packed);
@@ -212,10 +213,10 @@ impl PayloadFormat {
 }
 
 /// Builds the `SET`, `RESTORE` or `DEL` command that performs `operation`.
-pub(super) fn build_write_command(operation: &Operation, payloads: PayloadFormat) -> Command {
+pub(super) fn build_write_command(operation: &Operation, payload_format: PayloadFormat) -> Command {
     match operation {
         Operation::Set { key, value, tag, expires_at } if *tag != ValueTag::PLAIN => {
-            let payload = payloads.seal(key, value, *tag);
+            let payload = payload_format.seal(key, value, *tag);
             let at = expires_at.map_or(0, |at| at.0.clamp(1, i64::MAX as u64));
             cmd("RESTORE").arg(key).number_arg(at).arg(payload).arg("REPLACE").arg("ABSTTL")
         }

@@ -68,16 +68,16 @@ impl ServerConnection {
     }
 
     /// Replaces this connection with one to another node of the cluster.
-    pub fn switch_to_node(&mut self, place: &NodeAddress) -> Result<()> {
-        if self.resolve_address(place) != self.node_address() {
-            *self = self.connect_to_node(place)?;
+    pub fn switch_to_node(&mut self, address: &NodeAddress) -> Result<()> {
+        if self.resolve_address(address) != self.node_address() {
+            *self = self.connect_to_node(address)?;
         }
         Ok(())
     }
 
     /// Opens a connection to another node of the cluster, or a second one to this node.
-    pub fn connect_to_node(&self, place: &NodeAddress) -> Result<ServerConnection> {
-        ServerConnection::open(&self.endpoint.for_node(place))
+    pub fn connect_to_node(&self, address: &NodeAddress) -> Result<ServerConnection> {
+        ServerConnection::open(&self.endpoint.for_node(address))
     }
 
     /// Opens a second connection to the same server.
@@ -95,10 +95,10 @@ impl ServerConnection {
     }
 
     /// Resolves a node address reported by this server, where an empty host means the server's own.
-    pub fn resolve_address(&self, place: &NodeAddress) -> NodeAddress {
+    pub fn resolve_address(&self, address: &NodeAddress) -> NodeAddress {
         let host =
-            if place.host.is_empty() { self.node_address().host } else { place.host.clone() };
-        NodeAddress { host, port: place.port }
+            if address.host.is_empty() { self.node_address().host } else { address.host.clone() };
+        NodeAddress { host, port: address.port }
     }
 
     /// Selects a database. The selection persists when the connection moves to another node.
@@ -118,9 +118,9 @@ impl ServerConnection {
         Ok(())
     }
 
-    /// Identifies this client as cluster-aware, so that a forwarding node answers keyspace-wide
-    /// commands for its own shards only. Error replies are ignored, because other servers behave
-    /// that way by default.
+    /// Identifies this client as cluster-aware. A node that would otherwise forward keyspace-wide
+    /// commands then answers them for its own shards only. An error reply is ignored, because other
+    /// servers answer only for their own shards anyway.
     pub fn declare_cluster_support(&mut self) -> Result<()> {
         // Unlike `CLIENT SETNAME`, `HELLO` needs no permission.
         let version = if self.endpoint.protocol == Protocol::Resp2 { 2 } else { 3 };
@@ -242,8 +242,8 @@ impl ServerConnection {
 
     /// Sends a command and returns its reply, following redirections and waiting out leader
     /// elections. An error reply is converted to a failure.
-    pub fn query(&mut self, command: &Command, effect: CommandAccess) -> Result<Value> {
-        match self.query_with_leader_retry(command, effect)? {
+    pub fn query(&mut self, command: &Command, access: CommandAccess) -> Result<Value> {
+        match self.query_with_leader_retry(command, access)? {
             Value::Error(error) => Err(failure_from_reply(&error, &self.endpoint)),
             value => Ok(value),
         }
@@ -269,10 +269,10 @@ impl ServerConnection {
 
     /// Sends a command and returns its reply, which may be an error reply. Follows redirections to
     /// other nodes.
-    pub fn query_leader(&mut self, command: &Command, effect: CommandAccess) -> Result<Value> {
+    pub fn query_leader(&mut self, command: &Command, access: CommandAccess) -> Result<Value> {
         let mut moves = RedirectTracker::new(self.endpoint.timeout);
         loop {
-            match self.try_query(command, effect)? {
+            match self.try_query(command, access)? {
                 Value::Error(error) if parse_moved_target(&error).is_some() => {
                     self.follow(&error, &mut moves)?;
                 }
@@ -282,8 +282,8 @@ impl ServerConnection {
     }
 
     /// Sends a command and returns its reply, which may be an error reply.
-    pub fn try_query(&mut self, command: &Command, effect: CommandAccess) -> Result<Value> {
-        let mut outcome = self.ask_once(command, effect);
+    pub fn try_query(&mut self, command: &Command, access: CommandAccess) -> Result<Value> {
+        let mut outcome = self.ask_once(command, access);
         for _ in 0..REPETITIONS {
             if outcome.is_ok()
                 || self.endpoint.on_close == DisconnectPolicy::Fail
@@ -293,7 +293,7 @@ impl ServerConnection {
             }
             // If a retry fails, keep the original error, because it tells whether the command may
             // have taken effect.
-            if let Ok(reply) = self.reconnect().and_then(|()| self.ask_once(command, effect)) {
+            if let Ok(reply) = self.reconnect().and_then(|()| self.ask_once(command, access)) {
                 outcome = Ok(reply);
             }
         }
@@ -337,19 +337,19 @@ impl ServerConnection {
     }
 
     /// Reads the next reply, converting an error reply to a failure.
-    pub fn read_ok_reply(&mut self, effect: CommandAccess) -> Result<Value> {
-        match self.read_reply(effect)? {
+    pub fn read_ok_reply(&mut self, access: CommandAccess) -> Result<Value> {
+        match self.read_reply(access)? {
             Value::Error(error) => Err(failure_from_reply(&error, &self.endpoint)),
             value => Ok(value),
         }
     }
 
     /// Reads the next reply, returning an error reply as a value.
-    pub fn read_reply(&mut self, effect: CommandAccess) -> Result<Value> {
+    pub fn read_reply(&mut self, access: CommandAccess) -> Result<Value> {
         let reply = self
             .connection
             .read_reply()
-            .map_err(|broken| self.connection_lost_error(&broken, effect))?;
+            .map_err(|broken| self.connection_lost_error(&broken, access))?;
         self.has_answered = true;
         Ok(reply)
     }
@@ -406,7 +406,9 @@ impl ServerConnection {
                     aborted.get_or_insert(AbortedTransaction { error, command: Some(number) });
                 }
                 Ok(_) => {}
-                // After an invalid request, the server closes the connection and executes nothing.
+                // The server closes the connection after an invalid request, without executing
+                // anything. If it has already sent an error reply, report that error instead of the
+                // broken connection.
                 Err(failure) => return aborted.map_or(Err(failure), |aborted| Ok(Err(aborted))),
             }
         }

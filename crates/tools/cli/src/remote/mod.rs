@@ -2,8 +2,8 @@
 //! error messages and exit codes.
 //!
 //! An `Endpoint` describes how to reach and authenticate with a server, and a `ServerConnection` is
-//! an open connection to it. Store operations, bulk loading and key scans are built on top of
-//! links.
+//! an open connection to it. Store operations, bulk loading and key scans are built on top of these
+//! connections.
 //!
 //! ```text
 //! --addr, --user, … ─▶ Endpoint ─▶ ServerConnection ─▶ aryavarth_client::Connection

@@ -8,8 +8,8 @@
 //! Value sizes are fetched first, so that each pipelined request can be limited to what fits in
 //! memory on both sides. The expiry is read both before and after the value, and the key is fetched
 //! again if the two differ. Otherwise a concurrent write could pair an old value with a new expiry.
-//! A transaction would also prevent that, but some users are allowed to read and not to run
-//! transactions.
+//! A transaction would also prevent that, but some users have read permission without being allowed
+//! to run transactions.
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_resp::{Command, ErrorKind, Value, cmd};
@@ -64,7 +64,8 @@ impl Wanted {
     }
 }
 
-/// Calls `visit` with the value of each key, and with its expiry if `times` is given.
+/// Fetches the value of each key and passes it to `visit`. If `times` specifies a command, that
+/// command is used to fetch the key's expiry as well.
 pub fn visit_records(
     link: &mut ServerConnection,
     keys: Vec<Vec<u8>>,

@@ -1,4 +1,4 @@
-//! Converts replies to values and failures.
+//! Extracts values from a server's replies, and converts its error replies into `Failure`s.
 
 use aryavarth_resp::{ErrorKind, ErrorReason, ErrorReply, Value};
 
@@ -93,10 +93,10 @@ pub fn expect_bytes(command: &str, value: Value, name: &str) -> Result<Option<Ve
     }
 }
 
-pub fn expect_integer(command: &str, value: &Value, name: &str) -> Result<i64> {
+pub fn expect_integer(command: &str, value: &Value, server_name: &str) -> Result<i64> {
     match value {
         Value::Integer(number) => Ok(*number),
-        other => Err(unexpected_reply_error(command, other, name)),
+        other => Err(unexpected_reply_error(command, other, server_name)),
     }
 }
 

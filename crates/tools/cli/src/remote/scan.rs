@@ -165,16 +165,21 @@ impl ExpiryCommand {
         cmd(name).arg(key)
     }
 
-    /// Converts a `PEXPIRETIME` or `PTTL` reply to an absolute expiry. `asked` is the time at which
-    /// the request was sent.
-    pub fn parse_expiry(self, reply: &Value, asked: UnixMillis, name: &str) -> Result<KeyExpiry> {
-        let number = expect_integer("PEXPIRETIME", reply, name)?;
+    /// Converts a `PEXPIRETIME` or `PTTL` reply to an absolute expiry. `request_sent_at` is the
+    /// time at which the request was sent.
+    pub fn parse_expiry(
+        self,
+        reply: &Value,
+        request_sent_at: UnixMillis,
+        server_name: &str,
+    ) -> Result<KeyExpiry> {
+        let number = expect_integer("PEXPIRETIME", reply, server_name)?;
         let Ok(milliseconds) = u64::try_from(number) else {
             return Ok(if number == -1 { KeyExpiry::Ever } else { KeyExpiry::Gone });
         };
         Ok(KeyExpiry::Until(match self {
             ExpiryCommand::Instants => UnixMillis(milliseconds),
-            ExpiryCommand::Remaining => UnixMillis(asked.0.saturating_add(milliseconds)),
+            ExpiryCommand::Remaining => UnixMillis(request_sent_at.0.saturating_add(milliseconds)),
         }))
     }
 }

@@ -112,16 +112,16 @@ impl RemoteStore {
         }
     }
 
-    pub fn set(&mut self, key: &[u8], value: &[u8], terms: SetParams) -> Result<SetResult> {
+    pub fn set(&mut self, key: &[u8], value: &[u8], params: SetParams) -> Result<SetResult> {
         let set = cmd("SET").arg(key).arg(value);
-        let set = match terms.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)) {
+        let set = match params.ttl.map(|ttl| u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX)) {
             // The value has already expired. Redis refuses a time to live of 0, but accepts a time
             // in the past.
             Some(0) => set.arg("PXAT").number_arg(1),
             Some(milliseconds) => set.arg("PX").number_arg(milliseconds),
             None => set,
         };
-        let set = match terms.condition {
+        let set = match params.condition {
             SetCondition::Always => set,
             SetCondition::IfAbsent => set.arg("NX"),
             SetCondition::IfPresent => set.arg("XX"),

@@ -202,7 +202,7 @@ fn json_string(string: &[u8], form: &ReplyFormat, bytes: &mut Vec<u8>) {
     bytes.push(b'"');
 }
 
-/// Converts a reply to the JSON printed by `aryavarth cli`, which is always valid.
+/// Converts a reply to the JSON that `aryavarth cli` prints. Every reply yields valid JSON.
 fn to_json(value: &Value) -> Json {
     match value {
         Value::Null => Json::Null,

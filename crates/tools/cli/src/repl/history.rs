@@ -10,8 +10,8 @@ pub const LENGTH: usize = 1000;
 
 /// Returns the path of the history file, or `None` if neither `XDG_STATE_HOME` nor `HOME` is
 /// usable.
-pub fn path(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
-    let set = |name| variable(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+pub fn path(get_env_var: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
+    let set = |name| get_env_var(name).filter(|value| !value.is_empty()).map(PathBuf::from);
     let state = set("XDG_STATE_HOME").filter(|path| path.is_absolute());
     let state = state.or_else(|| set("HOME").map(|home| home.join(".local/state")))?;
     Some(state.join("aryavarth").join("history"))

@@ -58,14 +58,18 @@ impl<'a> Printer<'a> {
         self.output.flush()
     }
 
-    pub(super) fn print_redirect(&mut self, moved: &ErrorReply, place: &NodeAddress) -> Result<()> {
+    pub(super) fn print_redirect(
+        &mut self,
+        moved: &ErrorReply,
+        target: &NodeAddress,
+    ) -> Result<()> {
         if self.dialect != CliFlavor::RedisCli || self.form != ReplyFormat::Formatted {
             return Ok(());
         }
         let slot = moved.details().and_then(|details| details.split(' ').next());
         let slot = slot.unwrap_or_default();
-        let host = &place.host;
-        let port = place.port;
+        let host = &target.host;
+        let port = target.port;
         self.print_notice(&format!("-> Redirected to slot [{slot}] located at {host}:{port}"))
     }
 
@@ -76,13 +80,13 @@ impl<'a> Printer<'a> {
         self.print_notice("Reading messages... (press Ctrl-C to quit)")
     }
 
-    /// Reports that line `number` of standard input was skipped because of an unclosed quote.
-    pub(super) fn print_skipped_line(&mut self, number: u64) -> Result<()> {
+    /// Reports that line `line_number` of standard input was skipped because of an unclosed quote.
+    pub(super) fn print_skipped_line(&mut self, line_number: u64) -> Result<()> {
         self.has_failed = true;
         if self.dialect == CliFlavor::RedisCli {
             return self.print_notice("Invalid argument(s)");
         }
-        let message = format!("<stdin>:{number}: a quote is not closed; line skipped");
+        let message = format!("<stdin>:{line_number}: a quote is not closed; line skipped");
         warn(self.output.style(), Exit::Input, &message);
         Ok(())
     }

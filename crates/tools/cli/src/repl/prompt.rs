@@ -108,11 +108,11 @@ fn catch_interrupts(interrupted: Arc<AtomicBool>) -> Result<()> {
 
 /// Runs the interactive prompt until the user exits. It behaves the same for `aryavarth cli` and
 /// `redis-cli`.
-pub fn run(endpoint: &Endpoint, form: ReplyFormat, output: &mut Output) -> Result<()> {
+pub fn run(endpoint: &Endpoint, reply_format: ReplyFormat, output: &mut Output) -> Result<()> {
     let dialect = CliFlavor::Aryavarth;
     let session =
         &mut Session::new(Endpoint { dialect, ..endpoint.clone() }, RedirectPolicy::Follow, None);
-    let printer = &mut Printer::new(output, form, dialect, OnError::Print);
+    let printer = &mut Printer::new(output, reply_format, dialect, OnError::Print);
     let config = Config::builder()
         .completion_type(CompletionType::List)
         .max_history_size(history::LENGTH)
@@ -150,8 +150,8 @@ pub fn run(endpoint: &Endpoint, form: ReplyFormat, output: &mut Output) -> Resul
                 remember(&mut editor, line, place.as_ref());
             }
             let commands = editor.helper().map(|assistant| &assistant.commands);
-            // Reload an empty command list after a login, because the server may only reveal it to
-            // authenticated users.
+            // If the command list is empty, fetch it again after a login. The server may show the
+            // list only to authenticated users.
             is_known &= !(is_login(line) && commands.is_some_and(CommandDocs::is_empty));
             let next = execute_line(line, commands, session, printer)?;
             if next == Next::Leave {

@@ -84,7 +84,7 @@ impl Argument {
         }
     }
 
-    /// Returns this argument as a mandatory value without its keyword.
+    /// Returns a copy of this argument that is mandatory and has no keyword.
     fn plain(&self) -> Argument {
         Argument { token: None, is_optional: false, ..self.clone() }
     }
@@ -152,7 +152,8 @@ pub fn remaining_arguments_hint<'a>(
                 if again.is_multiple && again.repeats_token {
                     left.insert(index, Argument { is_optional: true, ..again });
                 }
-                // The value of a token must follow it immediately.
+                // A keyword's value must immediately follow the keyword, so put it first in the
+                // hint.
                 left.splice(0..0, after);
             }
             (_, Some(index)) => {

@@ -21,7 +21,8 @@ use crate::remote::{ClusterIngest, RemoteIngest};
 const DIRECTORY_WINDOW: usize = 64;
 /// Maximum number of batches in flight to a server, to hide the network latency.
 const SERVER_WINDOW: usize = 4;
-/// Size in bytes at which a batch with elements of a large collection is written to a directory.
+/// When importing a large collection directly into a store directory, a batch of its elements is
+/// written once it reaches this many bytes.
 const ELEMENT_BATCH_BYTES: u64 = 4 << 20;
 
 /// A batch of writes.
@@ -92,8 +93,8 @@ fn write_elements(
         return Ok(None);
     }
     let Some(value_type) = ValueType::from_record(tag, value) else { return Ok(None) };
-    // This fails if an application has its own keyspace with the same name. The value is then
-    // stored unsplit.
+    // Opening the elements keyspace fails if an application has its own keyspace with the same
+    // name. The value is then stored as a single record.
     let elements = store.keyspace_with_number(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered());
     let Ok(elements) = elements else { return Ok(None) };
     let id = CollectionId::new(Slot::for_key(key), fastrand::u64(..));
@@ -204,8 +205,9 @@ impl IngestTarget {
         }
     }
 
-    /// Adds a function library or index definition. No batch may be in flight. Only a running
-    /// server validates the entry fully; a server ignores stored entries that it cannot load.
+    /// Adds a function library or index definition. This must not be called while a batch is in
+    /// flight. The entry is fully validated only if the target is a running server. If an invalid
+    /// entry is written to a directory, the server ignores it when loading.
     pub fn add_catalog_entry(
         &mut self,
         entry: &CatalogEntry,

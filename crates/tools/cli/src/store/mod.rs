@@ -143,16 +143,16 @@ impl Store {
         }
     }
 
-    pub fn set(&mut self, key: &[u8], value: &[u8], terms: SetParams) -> Result<SetResult> {
+    pub fn set(&mut self, key: &[u8], value: &[u8], params: SetParams) -> Result<SetResult> {
         match self {
             Store::Directory(directory) => {
-                let outcome = directory.keyspace.set_with(key, value, terms.options())?;
+                let outcome = directory.keyspace.set_with(key, value, params.options())?;
                 Ok(match outcome {
                     SetOutcome::Written(_) => SetResult::Written,
                     SetOutcome::Declined(_) => SetResult::Declined,
                 })
             }
-            Store::Server(server) => server.set(key, value, terms),
+            Store::Server(server) => server.set(key, value, params),
         }
     }
 
@@ -164,16 +164,16 @@ impl Store {
         }
     }
 
-    /// Counts the keys in `span`, or those that begin with `prefix`.
-    pub fn count(&mut self, prefix: Option<&[u8]>, span: KeyRange<'_>) -> Result<u64> {
+    /// Counts the keys in `range`, or those that begin with `prefix`.
+    pub fn count(&mut self, prefix: Option<&[u8]>, range: KeyRange<'_>) -> Result<u64> {
         match (self, prefix) {
             (Store::Server(server), prefix) => {
-                span.check_supported_by_server()?;
+                range.check_supported_by_server()?;
                 server.count(prefix)
             }
-            (Store::Directory(directory), None) if !span.is_full_scan() => {
+            (Store::Directory(directory), None) if !range.is_full_scan() => {
                 directory.store.sweep_expired()?;
-                Ok(directory.keyspace.count(span.bounds())?)
+                Ok(directory.keyspace.count(range.bounds())?)
             }
             (Store::Directory(directory), None) if !belongs_to_cluster(&directory.store) => {
                 directory.store.sweep_expired()?;

@@ -39,8 +39,8 @@ impl KeyRange<'_> {
         (from, self.to.map_or(Bound::Unbounded, Bound::Excluded))
     }
 
-    /// Iterates over the entries in the range or, if it is unbounded, over those that begin with
-    /// `prefix`.
+    /// Iterates over the entries in the key range. If the range is unbounded, iterates instead over
+    /// the entries whose keys begin with `prefix`.
     pub fn entries(
         &self,
         keyspace: &Keyspace,

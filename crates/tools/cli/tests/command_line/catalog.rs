@@ -129,7 +129,8 @@ fn a_stored_invalid_definition_gets_into_no_backup() {
     KvStore::open(place.store()).unwrap().set(FUNCTIONS, catalog::encode(&[invalid])).unwrap();
     let copy = place.path("copy").display().to_string();
     place.run(&["backup", &copy]).code(9).stderr(contains("index \"b\" is invalid"));
-    // A server ignores the invalid definition, so backing up through it succeeds.
+    // A running server ignores the invalid definition, so a backup taken through the server
+    // succeeds.
     let (_server, _, port) = start_server(&place, &[]);
     let to = TestDir::new();
     run_cli_on_port(port, &to, &["backup", "copy"]).success();

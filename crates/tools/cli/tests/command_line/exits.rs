@@ -119,8 +119,8 @@ fn errors_are_printed_for_people_or_as_json() {
         "hint": format!("`aryavarth --dir {dir} set KEY VALUE` creates one"),
     });
     assert_eq!(error(&outcome), expected);
-    // A read gets no hint about creating a store, which would distract from a mistyped directory
-    // name.
+    // The error for a read command does not suggest creating a store. The directory name may simply
+    // be mistyped, and the hint would distract from that.
     place.run(&["get", "k"]).stderr(format!("aryavarth: no store in {dir}; check the directory\n"));
     place.text(&["set", "k", "v"]);
     let outcome = place.run(&["--json", "get", "x"]).code(1);

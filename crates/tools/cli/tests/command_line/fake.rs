@@ -122,9 +122,9 @@ impl FakeServer {
         self.state.lock().slots = format!("*1\r\n*4\r\n:0\r\n:16383\r\n{}", nodes.concat());
     }
 
-    /// Injects `fault` into every call of `command` after the first `after` calls.
-    pub fn inject_fault(&self, command: &'static str, after: usize, fault: Fault) {
-        self.state.lock().faults.push((command, after, fault));
+    /// Injects `fault` into every call of `command` after the first `calls_to_skip` calls.
+    pub fn inject_fault(&self, command: &'static str, calls_to_skip: usize, fault: Fault) {
+        self.state.lock().faults.push((command, calls_to_skip, fault));
     }
 
     pub fn clear_faults(&self) {

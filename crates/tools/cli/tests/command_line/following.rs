@@ -61,8 +61,8 @@ fn forward(mut client: &TcpStream, mut server: &TcpStream, writer: &Mutex<Writer
     std::thread::spawn(move || std::io::copy(&mut replies, &mut receiver));
     let mut buffer = vec![0; 64 << 10];
     while let Ok(length @ 1..) = client.read(&mut buffer) {
-        // Holding the lock delays the next request, on any connection, until the concurrent writes
-        // have been acknowledged.
+        // Hold the lock until the writes that the test makes during this request have been
+        // acknowledged. Until then, no connection can forward another request.
         let mut writer = writer.lock();
         server.write_all(&buffer[..length]).unwrap();
         writer.write_during(&String::from_utf8_lossy(&buffer[..length]));
@@ -73,8 +73,8 @@ fn forward(mut client: &TcpStream, mut server: &TcpStream, writer: &Mutex<Writer
 struct Writer {
     connection: Connection,
     writes: usize,
-    /// Number of the import's passes over changed keys during which to keep writing. Each pass is
-    /// recognized by the `FUNCTION DUMP` that it sends.
+    /// The import makes repeated passes over the changed keys, and the writer keeps writing for
+    /// this many of them. Each pass is recognized by the `FUNCTION DUMP` that it sends.
     rounds: usize,
 }
 

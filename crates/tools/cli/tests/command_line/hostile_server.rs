@@ -1,4 +1,5 @@
-//! Absurd lengths from a server cause an error, not a large allocation or a panic.
+//! Tests that absurd lengths in a server's replies cause an error, rather than a large allocation
+//! or a panic.
 
 use std::io::{BufReader, Write};
 use std::net::TcpListener;
@@ -7,8 +8,9 @@ use std::time::Duration;
 use aryavarth_resp::ReplyDecoder;
 use predicates::str::contains;
 
-/// Asserts that `redis-cli` fails with `message` against a server that sends the same reply to
-/// every command, and an endless line in response to an inline command.
+/// Asserts that `redis-cli` fails with `message` when it is run against a fake server. That server
+/// sends the same reply to every regular command, and responds to an inline command with a line
+/// that never ends.
 fn fails_with(arguments: &str, reply: impl Fn(u16) -> String, message: &str) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();

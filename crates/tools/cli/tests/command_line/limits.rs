@@ -190,8 +190,8 @@ fn a_cluster_restores_the_largest_catalog_that_it_accepts() {
     assert_eq!(reply_to_string(&run(client, "FCALL one 0")), ":1");
 }
 
-/// Uses a library that loads slowly, to simulate one that met the load time limit on a faster
-/// machine.
+/// Uses a library that loads too slowly for the time limit. This simulates a library that was
+/// originally accepted on a faster machine.
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_stored_library_has_more_time_to_load_than_a_new_one() {

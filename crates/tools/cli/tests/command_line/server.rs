@@ -510,8 +510,8 @@ fn what_cannot_be_copied_is_counted() {
     source.put(b"k", b"v", None);
     source.put(b"", b"v", None);
     source.put(&[b'x'; 70_000], b"v", None);
-    // The key names are chosen so that the key which the fake `SCAN` returns twice is not one of
-    // the skipped ones.
+    // The fake `SCAN` returns one key twice. The key names are chosen so that this duplicate is not
+    // one of the keys that the import skips.
     source.put_non_string(b"\x01h1", "vectorset");
     source.put_non_string(b"y", "vectorset");
     // The payload starts with the RDB type byte for module values.
@@ -523,7 +523,8 @@ fn what_cannot_be_copied_is_counted() {
     let skipped = "skipped 1 value of type TSDB-TYPE, 2 values of type vectorset, 1 key too long";
     output.stdout(contains(skipped)).stderr(contains("warning: 4 keys cannot be stored here"));
     let output = place.run(&["--json", "import", "--from", &url, "--strict"]).code(9);
-    // The warning that names the long key precedes the error.
+    // Only check that standard error contains the JSON error, because a warning about the overlong
+    // key is printed before it.
     let output = output.stderr(contains(r#"{"error":{"kind":"input""#));
     let report: Value = serde_json::from_slice(&output.get_output().stdout).unwrap();
     assert_eq!(report["skipped"]["types"], json!({ "TSDB-TYPE": 1, "vectorset": 2 }));

@@ -35,8 +35,8 @@ fn invalid_payload() -> Vec<u8> {
 }
 
 /// Writes a value in its stored form without validating it.
-pub fn write_unvalidated(place: &TestDir, key: &[u8], value_type: ValueType, value: &[u8]) {
-    let store = KvStore::open(place.store()).unwrap();
+pub fn write_unvalidated(test_dir: &TestDir, key: &[u8], value_type: ValueType, value: &[u8]) {
+    let store = KvStore::open(test_dir.store()).unwrap();
     let mut batch = WriteBatch::new();
     batch.push(key, WriteEffect::Set { value, tag: value_type.tag(), expires_at: None });
     store.write(&batch).unwrap();
@@ -212,8 +212,8 @@ fn an_import_names_an_invalid_key_and_can_leave_it_out() {
     }
 }
 
-/// A backup builds large values with ordinary commands, which would refuse these arguments from a
-/// client.
+/// A restore rebuilds large values with ordinary commands. It must succeed even if those commands
+/// need arguments that would be rejected if a client sent them.
 #[test]
 fn large_values_with_extreme_contents_are_restored() {
     let place = TestDir::new();

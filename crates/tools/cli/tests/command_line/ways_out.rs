@@ -61,9 +61,9 @@ pub struct Node {
 }
 
 impl Node {
-    pub fn start(place: TestDir) -> Node {
-        let (server, client, port) = serve(&place);
-        Node { server, client, port, place, fill: Box::new(|_| ()) }
+    pub fn start(test_dir: TestDir) -> Node {
+        let (server, client, port) = serve(&test_dir);
+        Node { server, client, port, place: test_dir, fill: Box::new(|_| ()) }
     }
 
     fn filled(sizes: &[Size]) -> Node {
@@ -73,8 +73,8 @@ impl Node {
         })
     }
 
-    pub fn start_with_data(place: TestDir, fill: impl Fn(&mut Connection) + 'static) -> Node {
-        let mut node = Node { fill: Box::new(fill), ..Node::start(place) };
+    pub fn start_with_data(directory: TestDir, fill: impl Fn(&mut Connection) + 'static) -> Node {
+        let mut node = Node { fill: Box::new(fill), ..Node::start(directory) };
         node.refill();
         node
     }
@@ -99,18 +99,18 @@ fn serve(place: &TestDir) -> (TestServer, Connection, u16) {
     start_server(place, &[])
 }
 
-pub fn start_server(place: &TestDir, settings: &[&str]) -> (TestServer, Connection, u16) {
+pub fn start_server(test_dir: &TestDir, settings: &[&str]) -> (TestServer, Connection, u16) {
     let port = free_port("127.0.0.1");
-    let server = place.serve_on(port, &[&["--durability", "os"], settings].concat());
+    let server = test_dir.serve_on(port, &[&["--durability", "os"], settings].concat());
     let mut client = server.client();
     eventually("the data is loaded", || client.info_field("loading") == "0");
     (server, client, port)
 }
 
-/// Runs the CLI against the server on `port`, with `place` as the working directory.
-pub fn run_cli_on_port(port: u16, place: &TestDir, arguments: &[&str]) -> Assert {
+/// Runs the CLI against the server on `port`, with `test_dir` as the working directory.
+pub fn run_cli_on_port(port: u16, test_dir: &TestDir, arguments: &[&str]) -> Assert {
     let mut command = crate::aryavarth();
-    command.current_dir(place.path("")).args(["--addr", &format!("127.0.0.1:{port}")]);
+    command.current_dir(test_dir.path("")).args(["--addr", &format!("127.0.0.1:{port}")]);
     command.args(arguments).assert()
 }
 

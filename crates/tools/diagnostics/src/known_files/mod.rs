@@ -78,11 +78,12 @@ struct Entry {
     fingerprint: String,
     relation: FileProvenance,
     stamp: Option<FileStamp>,
-    /// Whether the rename that gives the file this name may not have happened yet.
+    /// Whether the file is about to be renamed to `name`. If so, the rename may or may not have
+    /// happened yet.
     #[serde(default)]
     is_pending: bool,
-    /// Whether the file, although it matches one sent to a client, may be a backup that an operator
-    /// restored.
+    /// Whether the file may be a backup that an operator has restored, even though it matches an
+    /// RDB file that was sent to a client.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     may_be_backup: bool,
 }
@@ -91,10 +92,11 @@ struct Entry {
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Transfer {
     mark: String,
-    /// The deadline for the client to write the file, in Unix seconds. A file modified later is
-    /// considered a copy.
+    /// The time by which the client must have written the downloaded file, in Unix seconds. A file
+    /// that was modified later is assumed to be a copy rather than the download itself.
     until: u64,
-    /// Whether the server has already checked for the file well after the `until` deadline.
+    /// Whether the server has already looked for the file at a time when the `until` deadline had
+    /// long passed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_expired: bool,
 }
@@ -102,7 +104,7 @@ struct Transfer {
 /// The files from which a store was created.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoreOrigin {
-    /// The [`digest`] of the files.
+    /// The [`digest`] of the files from which the store was created.
     pub digest: String,
     /// Sequence number of the last write made while loading the files. Until the store has a later
     /// write, the files contain all of its data.
@@ -112,8 +114,8 @@ pub struct StoreOrigin {
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 struct List {
     entries: Vec<Entry>,
-    /// The file names that the last server was configured with, at startup and after a
-    /// `CONFIG SET`.
+    /// The names of the Redis data files as configured on the server that last used this store.
+    /// This includes both the names at startup and those set later with `CONFIG SET`.
     names: Vec<FileNames>,
     transfer: Option<Transfer>,
     place: Option<StoreLocation>,
@@ -185,7 +187,8 @@ impl KnownFiles {
         self.on_disk == List::default()
     }
 
-    /// Returns whether the store has been neither copied nor restored since the list was written.
+    /// Returns whether the store has been neither copied nor restored since the list of known files
+    /// was written.
     pub fn is_in_original_location(&self) -> bool {
         self.is_in_place
     }
@@ -231,10 +234,10 @@ impl KnownFiles {
     }
 
     /// Adds `file` to the list unless it is already known.
-    pub fn record_file(&mut self, file: &Path, relation: FileProvenance) -> io::Result<()> {
+    pub fn record_file(&mut self, file: &Path, provenance: FileProvenance) -> io::Result<()> {
         match self.provenance(file) {
             Some(_) => Ok(()),
-            None => self.add(file, file, relation),
+            None => self.add(file, file, provenance),
         }
     }
 
@@ -255,19 +258,20 @@ impl KnownFiles {
 
     /// Renames a file written by the store to `target`, and updates the known-files list.
     ///
-    /// The update is crash-safe. If the old `target` was on the list, the list recognizes whichever
-    /// of the two files has that name after a crash.
-    pub fn rename(&mut self, written: &Path, target: &Path) -> io::Result<()> {
-        self.add(target, written, FileProvenance::Written)?;
+    /// The update is crash-safe. After a crash, `target` may be either the old file or the new one.
+    /// The list recognizes both, provided that the old file was on it.
+    pub fn rename(&mut self, written_file: &Path, target: &Path) -> io::Result<()> {
+        self.add(target, written_file, FileProvenance::Written)?;
         self.write()?;
-        fs::rename(written, target)?;
+        fs::rename(written_file, target)?;
         File::open(target.parent().unwrap_or(&self.directory))?.sync_all()?;
         self.add(target, target, FileProvenance::Written)?;
         self.remove_missing_files();
         self.write()
     }
 
-    /// Adds a list entry named `file` for the file that is currently at the path `present`.
+    /// Registers a known file under the path `file`. Its contents are read from `present`, which is
+    /// the file's current path and may differ from `file`.
     fn add(&mut self, file: &Path, present: &Path, relation: FileProvenance) -> io::Result<()> {
         let name = file.strip_prefix(&self.directory).map_err(io::Error::other)?.to_owned();
         let fingerprint = fingerprint(present)?;
@@ -304,15 +308,18 @@ impl KnownFiles {
         true
     }
 
-    /// Records that an RDB file is being sent to a client, which may write it up to the time
-    /// `until`, in Unix seconds.
-    pub fn record_rdb_transfer(&mut self, header: RdbOriginHeader, until: u64) {
-        self.list.transfer =
-            Some(Transfer { mark: header.aux_field().1, until, is_expired: false });
+    /// Records that an RDB file is being sent to a client. `deadline_unix_seconds` is the time by
+    /// which the client is expected to have written the file.
+    pub fn record_rdb_transfer(&mut self, header: RdbOriginHeader, deadline_unix_seconds: u64) {
+        self.list.transfer = Some(Transfer {
+            mark: header.aux_field().1,
+            until: deadline_unix_seconds,
+            is_expired: false,
+        });
     }
 
-    /// Adds `file` to the list if it was written by the client that received the most recent RDB
-    /// transfer.
+    /// Adds `file` to the list of known files if it is a client's download of the RDB snapshot that
+    /// this server sent most recently.
     pub fn record_if_downloaded(&mut self, file: &Path) -> io::Result<()> {
         let is_late = self.list.transfer.as_ref().is_some_and(|transfer| transfer.is_expired);
         self.add_if_sent(file, is_late)
@@ -321,9 +328,9 @@ impl KnownFiles {
     /// Adds `file` to the known-files list at startup if a client recently downloaded it from this
     /// server.
     ///
-    /// Expired transfers are ignored. `mv` and `cp -p` preserve modification times, so a download
-    /// that is restored as a backup much later would otherwise be mistaken for the original
-    /// download.
+    /// Expired transfers are ignored. Otherwise, an old download that is put back much later to
+    /// restore a backup would be mistaken for a fresh one, because `mv` and `cp -p` preserve
+    /// modification times.
     pub fn record_recent_download(&mut self, file: &Path) -> io::Result<()> {
         self.list.transfer.take_if(|transfer| transfer.is_expired);
         self.add_if_sent(file, true)
@@ -349,10 +356,10 @@ impl KnownFiles {
     }
 
     /// Marks the last RDB transfer as expired if its deadline is earlier than the Unix time
-    /// `second`.
-    pub fn expire_rdb_transfer(&mut self, second: u64) {
+    /// `cutoff_unix_seconds`.
+    pub fn expire_rdb_transfer(&mut self, cutoff_unix_seconds: u64) {
         if let Some(transfer) = &mut self.list.transfer {
-            transfer.is_expired |= transfer.until < second;
+            transfer.is_expired |= transfer.until < cutoff_unix_seconds;
         }
     }
 
@@ -472,7 +479,8 @@ pub fn digest(files: &[impl AsRef<Path>]) -> io::Result<String> {
     digest_cancellable(files, || Ok(()))
 }
 
-/// Computes a [`digest`], but calls `proceed` after each mebibyte, and stops when it fails.
+/// Like [`digest`], but calls `proceed` after each mebibyte and stops if `proceed` returns an
+/// error.
 pub fn digest_cancellable(
     files: &[impl AsRef<Path>],
     proceed: impl Fn() -> io::Result<()>,
@@ -492,7 +500,8 @@ pub fn digest_cancellable(
     Ok(format!("{:032x}", hash.digest128()))
 }
 
-/// Returns a cheap fingerprint of a file, consisting of a hash of both ends and the file's length.
+/// Returns a cheap fingerprint of a file, consisting of the file's length and a hash of its first
+/// and last bytes.
 pub fn fingerprint(path: &Path) -> io::Result<String> {
     let file = File::open(path)?;
     let length = file.metadata()?.len();

@@ -22,8 +22,8 @@ pub fn outdated_file_path(file: &Path) -> PathBuf {
     path.into()
 }
 
-/// Marks an append-only manifest as outdated so that Redis refuses to load it, creating the
-/// manifest if necessary. Returns whether it was changed.
+/// Marks an AOF manifest as outdated, so that Redis refuses to load it. The manifest is created if
+/// it does not exist. Returns whether the file was changed.
 pub fn mark_manifest_outdated(manifest: &Path) -> io::Result<bool> {
     let lines = match fs::read_to_string(manifest) {
         Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
@@ -33,8 +33,8 @@ pub fn mark_manifest_outdated(manifest: &Path) -> io::Result<bool> {
         return Ok(false);
     }
     let marked = format!("{OUTDATED_MANIFEST_LINE}{lines}");
-    // Fall back to overwriting in place. A full volume has no room for a new manifest, but the old
-    // one's block has spare space.
+    // If the atomic replacement fails, overwrite the manifest in place. A full volume has no room
+    // for a new file, but there is spare space in the disk block that holds the existing one.
     write_atomically(manifest, &marked)
         .or_else(|error| overwrite(manifest, &marked).or(Err(error)))?;
     Ok(true)
@@ -81,8 +81,9 @@ pub fn mark_files_outdated(directory: &Path) -> io::Result<Vec<PathBuf>> {
         }
         known.remove_missing_files();
         match known.write() {
-            // Tolerate a full volume, so that keys can still be deleted to free space. The next
-            // startup recognizes the renamed file anyway.
+            // Do not fail if the volume is too full to save the list of known files, because the
+            // user must still be able to delete keys to free space. The next startup recognizes the
+            // renamed file even without the updated list.
             Err(error)
                 if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {}
             written => written?,
@@ -91,8 +92,8 @@ pub fn mark_files_outdated(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(marked)
 }
 
-/// Renames an RDB file to its outdated name, and returns the new path. That name tells the next
-/// startup why the RDB file is missing.
+/// Renames an RDB file so that its name ends in `.outdated`, and returns the new path. The renamed
+/// file tells the next startup why the RDB file is missing.
 ///
 /// The next save deletes the outdated file, so if `must_be_kept` is set, it is also preserved under
 /// a numbered name. Any earlier outdated file is moved to a numbered name.

@@ -16,9 +16,9 @@ pub(super) struct Inode {
 }
 
 impl Inode {
-    pub fn new(file: &Metadata) -> Inode {
-        let created = file.created().ok().filter(|time| *time >= SystemTime::UNIX_EPOCH);
-        Inode { number: file.ino(), created }
+    pub fn new(metadata: &Metadata) -> Inode {
+        let created = metadata.created().ok().filter(|time| *time >= SystemTime::UNIX_EPOCH);
+        Inode { number: metadata.ino(), created }
     }
 
     pub fn from_path(path: &Path) -> Option<Inode> {

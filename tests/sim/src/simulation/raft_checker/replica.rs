@@ -12,7 +12,8 @@ use super::seen::{EntrySummary, Voters};
 /// The state of a replica's Raft log: the last purged entry, the entries after it, and the vote.
 #[derive(Clone, Debug, Default)]
 pub(super) struct LogView {
-    /// The newest entry that has been applied and purged from the log, along with all earlier ones.
+    /// The last entry that has been applied and purged from the log. All earlier entries have been
+    /// purged too.
     pub(super) base: Option<EntryId>,
     /// The retained entries, keyed by log index.
     pub(super) entries: BTreeMap<u64, EntrySummary>,
@@ -33,8 +34,8 @@ impl LogView {
         self.entries.get(&index).map(|seen| seen.id.term).or(of_base)
     }
 
-    pub(super) fn contains_committed(&self, index: u64, chosen: CommittedEntry) -> bool {
-        let kept = self.entries.get(&index).is_some_and(|seen| chosen.matches_entry(seen));
+    pub(super) fn contains_committed(&self, index: u64, committed: CommittedEntry) -> bool {
+        let kept = self.entries.get(&index).is_some_and(|seen| committed.matches_entry(seen));
         kept || self.base_index() >= Some(index)
     }
 }
@@ -43,18 +44,18 @@ impl LogView {
 pub(super) struct CommittedEntry {
     pub(super) term: Term,
     pub(super) contents: u64,
-    /// An upper bound on the term whose leader committed the entry.
+    /// The entry was committed by the leader of this term or of an earlier one.
     pub(super) committed_in: Option<Term>,
 }
 
 impl CommittedEntry {
-    pub(super) fn from_entry(seen: &EntrySummary, by: &Replica) -> CommittedEntry {
-        let committed_in = by.live.vote.map(|vote| vote.term);
-        CommittedEntry { term: seen.id.term, contents: seen.contents, committed_in }
+    pub(super) fn from_entry(entry: &EntrySummary, replica: &Replica) -> CommittedEntry {
+        let committed_in = replica.live.vote.map(|vote| vote.term);
+        CommittedEntry { term: entry.id.term, contents: entry.contents, committed_in }
     }
 
-    pub(super) fn matches_entry(self, seen: &EntrySummary) -> bool {
-        seen.id.term == self.term && seen.contents == self.contents
+    pub(super) fn matches_entry(self, entry: &EntrySummary) -> bool {
+        entry.id.term == self.term && entry.contents == self.contents
     }
 }
 
@@ -68,8 +69,8 @@ pub(super) struct Replica {
     pub(super) unsynced: BTreeSet<(u64, Term)>,
     /// The voter configuration in effect at the last purged entry.
     pub(super) base_voters: Option<Voters>,
-    /// The previous voter configuration, and the last log index at the time its successor was
-    /// committed.
+    /// The previous voter configuration, and the index at which the log ended when the next
+    /// configuration was committed.
     former_voters: Option<(Voters, u64)>,
     /// The first log index that the replica has not yet treated as committed.
     pub(super) acted: u64,
@@ -135,25 +136,25 @@ impl Replica {
 
     /// Checks that a recovered log contains everything that was durable, and that no truncated
     /// entry has reappeared.
-    pub(super) fn check_recovered(&self, found: &LogView, reporter: &Reporter<'_>) {
-        if found.vote.map(|vote| vote.term) < self.durable.vote.map(|vote| vote.term) {
+    pub(super) fn check_recovered(&self, recovered: &LogView, reporter: &Reporter<'_>) {
+        if recovered.vote.map(|vote| vote.term) < self.durable.vote.map(|vote| vote.term) {
             let then = self.durable.vote;
-            let now = found.vote;
+            let now = recovered.vote;
             reporter.violation(format_args!("its vote was {then:?} on disk and is {now:?}"));
         }
-        if found.base < self.durable.base {
+        if recovered.base < self.durable.base {
             let then = self.durable.base;
-            let now = found.base;
+            let now = recovered.base;
             reporter.violation(format_args!("it had purged up to {then:?} and has up to {now:?}"));
         }
-        let first = found.base_index().map_or(0, |base| base + 1);
+        let first = recovered.base_index().map_or(0, |base| base + 1);
         let unchanged = self.changed_from.unwrap_or(u64::MAX);
         for (index, seen) in self.durable.entries.range(first..unchanged.max(first)) {
-            if found.entries.get(index).is_none_or(|found| found.id != seen.id) {
+            if recovered.entries.get(index).is_none_or(|entry| entry.id != seen.id) {
                 reporter.violation(format_args!("{} was on its disk and is gone", seen.id));
             }
         }
-        for (index, seen) in &found.entries {
+        for (index, seen) in &recovered.entries {
             let same =
                 |view: &LogView| view.entries.get(index).is_some_and(|held| held.id == seen.id);
             let held = same(&self.durable) || same(&self.live);

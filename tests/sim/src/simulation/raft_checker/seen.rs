@@ -59,8 +59,8 @@ fn last_slot(batch: &aryavarth::WriteBatch) -> Option<u16> {
     of_clients.map(|key| Slot::for_key(key).number()).max()
 }
 
-/// Returns the shard that `batch` splits off, recognized by the key that records the new shard's
-/// initial members.
+/// Returns the new shard if `batch` performs a split. A split is recognized by its write to the key
+/// that lists the new shard's initial members.
 fn splits_off(batch: &aryavarth::WriteBatch) -> Option<ShardId> {
     let is_birth =
         |key: &&[u8]| split::shard_of(key).is_some_and(|of| *key == split::initial_config_key(of));

@@ -22,8 +22,8 @@ pub(super) struct ShardModel {
 }
 
 impl ShardModel {
-    pub(super) fn append(&mut self, node: NodeId, seen: &EntrySummary, reporter: &Reporter<'_>) {
-        let EntrySummary { id, contents, .. } = *seen;
+    pub(super) fn append(&mut self, node: NodeId, entry: &EntrySummary, reporter: &Reporter<'_>) {
+        let EntrySummary { id, contents, .. } = *entry;
         let replica = self.replicas.entry(node).or_default();
         let index = id.index.0;
         let before = index.checked_sub(1).and_then(|before| replica.live.term_at(before));
@@ -31,7 +31,7 @@ impl ShardModel {
             reporter.violation(format_args!("{id} follows an entry of a later term"));
         }
         replica.live.entries.split_off(&index);
-        replica.live.entries.insert(index, seen.clone());
+        replica.live.entries.insert(index, entry.clone());
         replica.mark_changed(index);
         replica.unsynced.insert((index, id.term));
         match self.known.get(&(index, id.term)) {
@@ -57,13 +57,13 @@ impl ShardModel {
         &mut self,
         node: NodeId,
         seen: &EntrySummary,
-        most: ShardCount,
+        max_shards: ShardCount,
         reporter: &Reporter<'_>,
     ) {
         let replica = self.replicas.entry(node).or_default();
         let index = seen.id.index.0;
         replica.splits.split_off(&index);
-        let end = |shard: &ShardId| most.slots_in_range(*shard).map(|slots| *slots.start());
+        let end = |shard: &ShardId| max_shards.slots_in_range(*shard).map(|slots| *slots.start());
         let first = replica.splits.values().filter_map(end).min();
         if let (Some(slot), Some(first)) = (seen.last_slot, first)
             && slot >= first
@@ -73,8 +73,8 @@ impl ShardModel {
         replica.splits.extend(seen.splits_off.map(|into| (index, into)));
     }
 
-    /// Records `node` as the leader of `term` because it appended the term's first entry, and
-    /// checks that it has all entries committed in earlier terms.
+    /// Records `node` as the leader of `term`, and checks that it has all entries committed in
+    /// earlier terms. Called when a node appends the first entry of a term.
     fn lead(&mut self, node: NodeId, term: Term, reporter: &Reporter<'_>) {
         self.won(node, term, reporter);
         let Some(replica) = self.replicas.get(&node) else { return };
@@ -125,8 +125,8 @@ impl ShardModel {
             let Some(replica) = self.replicas.get(&node) else { return };
             let Some(seen) = replica.live.entries.get(&index) else {
                 if replica.live.base_index() < Some(index) {
-                    // Stop at the end of the log, because the engine only applies entries that it
-                    // has.
+                    // Stop at the end of the replica's log, because the engine cannot apply entries
+                    // that it has not stored.
                     return;
                 }
                 continue;
@@ -176,13 +176,13 @@ impl ShardModel {
         self.replicas.iter().filter(has).map(|(node, _)| *node).collect()
     }
 
-    pub(super) fn truncate(&mut self, node: NodeId, from: u64, reporter: &Reporter<'_>) {
+    pub(super) fn truncate(&mut self, node: NodeId, first_index: u64, reporter: &Reporter<'_>) {
         let replica = self.replicas.entry(node).or_default();
         let voters: Vec<Voters> =
-            replica.applicable_voter_configs(from).into_iter().cloned().collect();
+            replica.applicable_voter_configs(first_index).into_iter().cloned().collect();
         let acted = replica.acted;
-        let dropped = replica.live.entries.split_off(&from);
-        replica.mark_changed(from);
+        let dropped = replica.live.entries.split_off(&first_index);
+        replica.mark_changed(first_index);
         for (index, seen) in dropped {
             let Some(chosen) =
                 self.chosen.get(index_to_usize(index)).filter(|chosen| chosen.matches_entry(&seen))
@@ -214,14 +214,19 @@ impl ShardModel {
         replica.acted = replica.acted.max(base.index.0 + 1);
     }
 
-    pub(super) fn recover(&mut self, node: NodeId, found: &RecoveredLog, reporter: &Reporter<'_>) {
-        let entries = found
+    pub(super) fn recover(
+        &mut self,
+        node: NodeId,
+        recovered_log: &RecoveredLog,
+        reporter: &Reporter<'_>,
+    ) {
+        let entries = recovered_log
             .entries
             .iter()
             .map(|entry| (entry.id.index.0, EntrySummary::from_log_entry(entry)));
-        let vote = found.vote.as_deref().and_then(read_vote);
-        let live = LogView { base: found.base, entries: entries.collect(), vote };
-        let committed = found.committed.max(found.applied);
+        let vote = recovered_log.vote.as_deref().and_then(read_vote);
+        let live = LogView { base: recovered_log.base, entries: entries.collect(), vote };
+        let committed = recovered_log.committed.max(recovered_log.applied);
         if let Some(id) = committed {
             match self.chosen.get(index_to_usize(id.index.0)) {
                 Some(chosen) if chosen.term == id.term => {}
@@ -234,7 +239,7 @@ impl ShardModel {
         replica.check_recovered(&live, reporter);
         replica.live = live;
         replica.acted = committed.map_or(0, |id| id.index.0 + 1);
-        match found.durability {
+        match recovered_log.durability {
             Durability::OnDisk => {
                 replica.changed_from = Some(0);
                 replica.sync();

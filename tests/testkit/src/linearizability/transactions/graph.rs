@@ -43,7 +43,8 @@ impl Graph {
         };
         let mut replies: Vec<_> = history.iter().enumerate().filter_map(reply).collect();
         replies.sort_unstable();
-        // The first node after the transactions stands for the time before all replies.
+        // The graph has one node per transaction, followed by nodes that represent points in time.
+        // The first of those, `start`, represents the time before any reply.
         let start = history.len();
         let edges = vec![Vec::new(); start + 1 + replies.len()];
         let mut graph = Graph { edges, transactions: start };
@@ -58,8 +59,8 @@ impl Graph {
         graph
     }
 
-    pub fn add_edges(&mut self, from: usize, to: &[usize], why: Dependency) {
-        self.edges[from].extend(to.iter().filter(|to| **to != from).map(|to| (*to, why)));
+    pub fn add_edges(&mut self, from: usize, to: &[usize], dependency: Dependency) {
+        self.edges[from].extend(to.iter().filter(|to| **to != from).map(|to| (*to, dependency)));
     }
 
     /// Checks that the graph is acyclic. If it is not, reports a cycle that uses the fewest kinds

@@ -38,8 +38,8 @@ impl<'h> ListHistory<'h> {
         Ok(())
     }
 
-    /// Checks for the anomalies that do not involve a cycle. `observed_writers` and `add_dependencies`
-    /// assume that this check has passed.
+    /// Checks for the anomalies that do not involve a cycle. `observed_writers` and
+    /// `add_dependencies` assume that this check has passed.
     pub fn check_reads(&self, outcomes: &[Outcome]) -> Result<(), IndexedAnomaly> {
         for &(reader, seen) in &self.reads {
             let mut rest = seen;
@@ -66,7 +66,8 @@ impl<'h> ListHistory<'h> {
         Ok(())
     }
 
-    /// Returns the transaction that wrote each value in the longest read.
+    /// Takes the longest list that any read returned, and maps each of its values to the
+    /// transaction that wrote it.
     pub fn observed_writers(&self) -> Vec<usize> {
         self.longest.1.iter().map(|value| self.writers[value]).collect()
     }

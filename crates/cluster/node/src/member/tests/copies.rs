@@ -21,7 +21,8 @@ fn members(place: &TestNode) -> Vec<(NodeId, SocketAddr)> {
     topology.nodes().map(|node| (node.id, node.peer.to_string().parse().unwrap())).collect()
 }
 
-/// Returns the problems in the status of `place`, with the advice for them.
+/// Returns the problems that the given node lists in its cluster status, along with the advice for
+/// each.
 fn advice(place: &TestNode) -> String {
     let running = place.running_node();
     format!("{:?}", running.run(running.node.collect_status()).unwrap().summary.problems)
@@ -57,7 +58,7 @@ fn replace(places: &mut Vec<TestNode>, index: usize) {
     let world = places[0].world;
     let mut successor = TestNode::new(world);
     successor.join(&places[1]);
-    // The removal is refused until the new node is active.
+    // Retry the removal, because it is refused until the new node is active.
     let removal = AdminRequest::Remove(places[index].id().0);
     world.eventually("the removal begins", || {
         places[1].running_node().request(removal.clone()).ok()
@@ -91,7 +92,8 @@ fn a_copy_waits_while_its_original_restarts_whether_or_not_it_is_behind() {
             places[2].kill();
         }
         world.sleep(8);
-        // A copied `join` setting does not prove that the copy is the real node either.
+        // The copy must wait even if it is started with `join`. That setting may have been copied
+        // too, so it does not prove that the process is the real node.
         for start in [StartupMode::Resume, join_startup_mode(&places)] {
             assert_eq!(copy.boot(start).unwrap(), BootOutcome::Waits);
         }
@@ -163,8 +165,8 @@ fn a_mistyped_address_does_not_lock_the_node_out() {
     assert_eq!(places[1].boot(StartupMode::Resume).unwrap(), BootOutcome::Waits);
     places[1].peer = registered;
     assert_eq!(places[1].boot(StartupMode::Resume).unwrap(), BootOutcome::Runs);
-    // The rejected startup must not leave its marker file behind, because the marker would keep
-    // this node from starting first if the whole cluster later moves to new addresses.
+    // The rejected startup must not leave its marker file behind. If the whole cluster later moved
+    // to new addresses, the marker would prevent this node from being the first to start.
     assert_eq!(places[1].data_dir().read(UNCONFIRMED_MARKER_FILE).unwrap(), None);
     assert_serving(&places);
 }
@@ -180,8 +182,8 @@ fn a_rolled_back_node_is_replaced_at_an_address_that_the_members_list() {
     world.sleep(2);
     places[2] = image;
     let start = join_startup_mode(&places);
-    // Only the members' own `join` setting is trusted, so restart them one at a time with the new
-    // list.
+    // A member trusts only the addresses in its own `join` setting, so restart the members one at a
+    // time with the new address list.
     for place in &mut places[..2] {
         place.stop();
         assert_eq!(place.boot(start.clone()).unwrap(), BootOutcome::Runs);
@@ -206,7 +208,7 @@ fn all_nodes_restart_at_new_addresses() {
             false => StartupMode::Join { member: places[1].peer.to_string() },
         };
         boot_all(&mut places[..2], &start);
-        // The last node arrives after the others have recorded their addresses.
+        // Start the last node only after the other nodes have recorded their new addresses.
         world.sleep(10);
         boot_all(&mut places[2..], &start);
         assert_serving(&places);
@@ -262,7 +264,8 @@ fn copies_that_found_only_each_other_cannot_reach_into_the_original_cluster() {
     let start = join_startup_mode(&copies);
     boot_all(&mut copies, &start);
     write(&node_refs(&copies), "old", "staging");
-    // A node that joins the copies has an id that the original cluster does not know.
+    // Add a node to the cluster formed by the copied nodes. It gets an ID that the original cluster
+    // does not know.
     let mut added = TestNode::new(&world);
     added.join(&copies[0]);
     // Start the third original node on its own, so that the only possible leaders are the nodes
@@ -290,7 +293,7 @@ fn the_recovery_of_a_copy_does_not_end_the_original_cluster() {
     boot_all(&mut places, &StartupMode::Resume);
     world.sleep(10);
     assert_serving(&places);
-    // The original cluster also keeps running after it has removed the node that was copied.
+    // Now remove the node whose data was copied. The original cluster must still keep running.
     replace(&mut places, 0);
     world.sleep(10);
     assert_serving(&places);

@@ -60,12 +60,13 @@ fn snapshots_of_different_times_become_an_independent_cluster_with_the_newest_da
     let _entered = world.enter();
     let mut places = start_three_nodes(&world);
     let mut snapshots = staggered_snapshots(&mut places);
-    // One of the snapshots is started by mistake before the fork.
+    // Before the fork, a node is started from one of the volume snapshots by mistake.
     snapshots[0].boot(StartupMode::Resume).unwrap_err();
     let forked = fork_all(&snapshots).unwrap();
     assert_eq!(forked.origin, places[0].running_node().topology().cluster_id());
     assert_ne!(forked.topology.cluster_id(), forked.origin);
-    // The two outdated snapshots are a majority, but must not serve without the third.
+    // The two nodes started from outdated snapshots form a majority, but they must not serve any
+    // data until the third node has started.
     let start = join_startup_mode(&snapshots);
     for outdated in &mut snapshots[..2] {
         assert_eq!(outdated.boot(start.clone()).unwrap(), BootOutcome::Runs);
@@ -195,7 +196,8 @@ fn a_fork_is_refused_and_changes_nothing_unless_the_snapshots_are_complete_and_b
     ] {
         let refused = fork_all(&snapshots).unwrap_err().to_string();
         assert!(refused.contains(why), "{refused}");
-        // The directory is still a copy of a running node.
+        // The refused fork has changed nothing, so the directory is still rejected as a copy of a
+        // running node's directory.
         assert!(matches!(snapshots[0].boot(StartupMode::Resume), Err(NodeError::Copied { .. })));
     }
     let running = fork_all(&places);

@@ -116,7 +116,8 @@ fn a_lost_node_is_replaced() {
     assert!(why.contains("join again"), "{why}");
 }
 
-/// In a cluster of three, no other node can replace a lost one, so it may return even after hours.
+/// A three-node cluster has no spare node to replace a lost one, so the lost node is allowed to
+/// return even hours later.
 #[test]
 fn a_removed_node_without_a_replacement_may_return() {
     let world = TestSimulation::new();
@@ -272,7 +273,8 @@ fn a_transfer_continues_at_the_next_leader_of_the_meta_group() {
     let to = all.into_iter().map(TestNode::id).find(|id| *id != leader.id()).unwrap().0;
     let request = || AdminRequest::Transfer { shard: Some(META_GROUP.0), to };
     let transfer = || leader.running_node().node.send_admin_request(request());
-    // The second request waits for the first, which deposes the node that executes both.
+    // The same node executes both requests, one after the other. By the time the second request
+    // runs, the first has taken the leadership away from that node.
     let outcomes = leader.running_node().run(async { tokio::join!(transfer(), transfer()) });
     assert!(matches!(outcomes, (Ok(()), Ok(()))), "{outcomes:?}");
 }

@@ -124,8 +124,8 @@ pub enum BootOutcome {
 }
 
 /// Returns the startup mode for a node whose `join` setting lists the given nodes.
-pub fn join_startup_mode(places: &[TestNode]) -> StartupMode {
-    StartupMode::Listed { nodes: places.iter().map(|place| place.peer.to_string()).collect() }
+pub fn join_startup_mode(nodes: &[TestNode]) -> StartupMode {
+    StartupMode::Listed { nodes: nodes.iter().map(|place| place.peer.to_string()).collect() }
 }
 
 pub fn bootstrap_startup_mode() -> StartupMode {
@@ -163,15 +163,15 @@ impl<'w> TestNode<'w> {
 
     /// Starts the node as the server does, including the checks that precede the opening of its
     /// store. A node that is still waiting after 22 seconds is killed.
-    pub fn boot(&mut self, start: StartupMode) -> Result<BootOutcome, NodeError> {
+    pub fn boot(&mut self, startup_mode: StartupMode) -> Result<BootOutcome, NodeError> {
         let options = self.options();
         let opening =
-            open_or_replace(&options, OnCorruption::Replace, self.store_options(), &start);
+            open_or_replace(&options, OnCorruption::Replace, self.store_options(), &startup_mode);
         let opening = tokio::time::timeout(Duration::from_secs(22), opening);
         let Ok(opened) = self.world.run(&self.world.new_host(), opening) else {
             return Ok(BootOutcome::Waits);
         };
-        self.start_with_store(opened?, start).map(|_| BootOutcome::Runs)
+        self.start_with_store(opened?, startup_mode).map(|_| BootOutcome::Runs)
     }
 
     pub fn data_dir(&self) -> DataDir {
@@ -202,8 +202,8 @@ impl<'w> TestNode<'w> {
         }
     }
 
-    pub fn start(&mut self, start: StartupMode) -> Result<&RunningNode<'w>, NodeError> {
-        self.start_with_store(self.open_store(), start)
+    pub fn start(&mut self, startup_mode: StartupMode) -> Result<&RunningNode<'w>, NodeError> {
+        self.start_with_store(self.open_store(), startup_mode)
     }
 
     /// Starts the node on a store that is already open.
@@ -312,11 +312,11 @@ impl RunningNode<'_> {
 }
 
 /// Writes a key through the leader of its shard.
-pub fn write(places: &[&TestNode], key: &str, value: &str) {
-    places[0].world.eventually("a write goes through", || {
-        let shard = group_for_key(places[0].running_node().shards.slots(), key.as_bytes());
+pub fn write(nodes: &[&TestNode], key: &str, value: &str) {
+    nodes[0].world.eventually("a write goes through", || {
+        let shard = group_for_key(nodes[0].running_node().shards.slots(), key.as_bytes());
         let leader =
-            places.iter().find(|place| place.running_node().is_leader_of(shard))?.running_node();
+            nodes.iter().find(|place| place.running_node().is_leader_of(shard))?.running_node();
         let group = leader.shards.get(shard).group()?;
         let mut batch = WriteBatch::new();
         batch.set(key, value);
@@ -327,24 +327,24 @@ pub fn write(places: &[&TestNode], key: &str, value: &str) {
 
 /// Waits until the cluster is stable, meaning that no replica is moving, every group has a leader
 /// and the expected number of voters, and leadership is balanced.
-pub fn await_stable(places: &[&TestNode], voters: usize, meta: usize) {
-    places[0].world.eventually("the cluster comes to rest", || {
-        let topology = places[0].running_node().topology();
+pub fn await_stable(nodes: &[&TestNode], voters: usize, meta_voters: usize) {
+    nodes[0].world.eventually("the cluster comes to rest", || {
+        let topology = nodes[0].running_node().topology();
         let agreed =
-            places.iter().all(|place| place.running_node().topology().epoch() == topology.epoch());
+            nodes.iter().all(|place| place.running_node().topology().epoch() == topology.epoch());
         let right = |(shard, group): (ShardId, &aryavarth_topology::Replicas)| {
-            let wanted = if shard == META_GROUP { meta } else { voters };
+            let wanted = if shard == META_GROUP { meta_voters } else { voters };
             group.running.is_none()
                 && group.voters.len() == wanted
-                && places.iter().filter(|place| place.running_node().is_leader_of(shard)).count()
+                && nodes.iter().filter(|place| place.running_node().is_leader_of(shard)).count()
                     == 1
         };
-        let here = places.iter().all(|place| {
+        let here = nodes.iter().all(|place| {
             let running = place.running_node();
             let mine: Vec<_> = topology.groups_on_node(place.id()).collect();
             running.shards.groups().map(|(shard, _)| shard).eq(mine)
         });
-        let active: Vec<_> = places
+        let active: Vec<_> = nodes
             .iter()
             .filter(|place| {
                 topology.node(place.id()).is_some_and(|node| node.state == NodeState::Active)
@@ -360,10 +360,10 @@ pub fn await_stable(places: &[&TestNode], voters: usize, meta: usize) {
 }
 
 /// Waits until `key` has `value` on all replicas of its shard.
-pub fn await_replicated(places: &[&TestNode], key: &str, value: &str) {
-    places[0].world.eventually("a key is on all replicas", || {
-        let shard = group_for_key(places[0].running_node().shards.slots(), key.as_bytes());
-        let mut holders = places
+pub fn await_replicated(nodes: &[&TestNode], key: &str, value: &str) {
+    nodes[0].world.eventually("a key is on all replicas", || {
+        let shard = group_for_key(nodes[0].running_node().shards.slots(), key.as_bytes());
+        let mut holders = nodes
             .iter()
             .filter(|place| place.running_node().shards.get(shard).group().is_some())
             .peekable();

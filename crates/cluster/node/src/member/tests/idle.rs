@@ -118,14 +118,15 @@ fn mark_of(places: &[TestNode], key: &str) -> UnixMillis {
         .unwrap_or_default()
 }
 
-/// Counters of the periodic work whose cost is proportional to the number of shards, summed over
-/// all nodes.
+/// Counters for the periodic work whose cost is proportional to the number of shards. Each counter
+/// is summed over all nodes.
 #[derive(Debug, PartialEq, Eq)]
 struct Work {
-    /// Number of changes that make the meta group's leader reassess and re-place all shards.
+    /// Number of changes that caused the meta group's leader to reassess all shards and recompute
+    /// their placement.
     revisions: u64,
-    /// The sum of the sequence numbers of the heartbeats that last carried group reports. It grows
-    /// whenever reports are sent.
+    /// A value that grows whenever group reports are sent. It is the sum, over all nodes, of the
+    /// sequence number of the node's last heartbeat that carried reports.
     last_reports: u64,
     mark_reads: u64,
 }

@@ -31,8 +31,8 @@ pub fn start_three_nodes(world: &TestSimulation) -> Vec<TestNode<'_>> {
     places
 }
 
-pub fn node_refs<'a>(places: &'a [TestNode]) -> Vec<&'a TestNode<'a>> {
-    places.iter().collect()
+pub fn node_refs<'a>(nodes: &'a [TestNode]) -> Vec<&'a TestNode<'a>> {
+    nodes.iter().collect()
 }
 
 #[test]

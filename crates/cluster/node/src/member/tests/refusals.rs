@@ -84,8 +84,8 @@ fn other_nodes_refuse_a_copied_directory() {
         let known = first.running_node().member().known();
         known.last_seen.heartbeats().any(|(_, heartbeat)| heartbeat.run == run).then_some(())
     });
-    // Record the copy's new address in its saved topology, so that it does not try to contact the
-    // original node.
+    // Record the new address in the copied directory's saved topology, so that the node running on
+    // the copy does not try to contact the original node.
     let topology = first.running_node().topology();
     let mut elsewhere = topology.as_ref().clone();
     let client = twin.client.to_string();

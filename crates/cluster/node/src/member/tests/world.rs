@@ -120,16 +120,16 @@ impl TestSimulation {
         self.runtime.block_on(tokio::time::sleep(Duration::from_secs(seconds)));
     }
 
-    /// Runs the simulation until `found` returns a value, and panics if that takes longer than
+    /// Runs the simulation until `poll_value` returns a value, and panics if that takes longer than
     /// `TIMEOUT`.
     #[track_caller]
-    pub fn eventually<T>(&self, what: &str, mut found: impl FnMut() -> Option<T>) -> T {
+    pub fn eventually<T>(&self, description: &str, mut poll_value: impl FnMut() -> Option<T>) -> T {
         let deadline = self.host.now() + TIMEOUT;
         loop {
-            if let Some(found) = found() {
-                return found;
+            if let Some(value) = poll_value() {
+                return value;
             }
-            assert!(self.host.now() < deadline, "not within {TIMEOUT:?}: {what}");
+            assert!(self.host.now() < deadline, "not within {TIMEOUT:?}: {description}");
             self.runtime.block_on(tokio::time::sleep(TICK));
         }
     }

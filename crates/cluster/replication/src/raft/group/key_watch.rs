@@ -1,6 +1,6 @@
 //! Conditional proposals that succeed only if no other proposal has written their keys in the
-//! meantime, much like `WATCH` for clients. Repair uses them so that it neither blocks writers nor
-//! overwrites their changes. A shard split counts as a write to every key.
+//! meantime, much like `WATCH` for clients. They allow keys to be repaired without blocking writers
+//! or overwriting their changes. A shard split counts as a write to every key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -83,8 +83,8 @@ impl KeyWatch {
     /// Proposes `batch` and waits until it has been applied locally.
     ///
     /// # Errors
-    /// Returns [`Error::Written`] if any key in `seen` has been written since, in addition to the
-    /// errors of an ordinary proposal.
+    /// Returns [`Error::Written`] if any key in `seen` has been written since `seen` was obtained.
+    /// It can also fail in the same ways as an ordinary proposal.
     pub async fn propose(
         self,
         batch: WriteBatch,

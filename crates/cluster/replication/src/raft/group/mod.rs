@@ -177,8 +177,8 @@ impl Group {
             )
     }
 
-    /// Returns whether a majority has enough disk space that the stores
-    /// [can grow](Group::has_space_for_growth) for some time. Only meaningful on the leader.
+    /// Returns whether a majority of the voters have so much free disk space that their stores [can
+    /// grow](Group::has_space_for_growth) for some time. Only meaningful on the leader.
     pub fn has_ample_space(&self) -> bool {
         let own = (self.0.node, self.0.store.fullness());
         let state = self.0.state();
@@ -193,7 +193,8 @@ impl Group {
     }
 
     /// Announces that this node is about to shut down. [Backpressure](Group::backpressure) then
-    /// slows writes so that the replicas that must replace it can catch up.
+    /// slows writes so that the other replicas can catch up before they have to take over from this
+    /// node.
     pub fn announce_shutdown(&self) {
         self.0.state().delays.mark_shutting_down();
     }
@@ -208,8 +209,8 @@ impl Group {
         self.0.state().is_ready()
     }
 
-    /// Returns whether this node is the most recent leader that it knows of, even if it has since
-    /// stepped down.
+    /// Returns whether this node is the leader, or has stepped down and has not learned of a newer
+    /// leader yet.
     pub fn is_last_known_leader(&self) -> bool {
         let state = self.0.state();
         let leads = state.raft.leader() == Some(self.0.node);
@@ -322,8 +323,8 @@ impl Group {
         Box::pin(async move {
             let Some(applied) = self.last_applied() else { return Ok(()) };
             let up_to = up_to.min(applied.index);
-            // The Raft core only purges entries that it knows are applied, and it learns of them
-            // later than the store does.
+            // Wait until the Raft core knows that the entries have been applied, because it will
+            // not purge them before then. The core is told only after the store has applied them.
             self.wait_applied(up_to, PURGE_TIMEOUT).await?;
             let written = self.0.step(|state| {
                 state.raft.purge(up_to);

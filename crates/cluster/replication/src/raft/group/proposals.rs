@@ -1,9 +1,9 @@
 //! Proposes writes to a Raft group, in the order in which the calls are made.
 //!
-//! A proposal can be bound to a term. This is necessary if it was computed from writes in flight on
-//! that term's leader, because then no later leader may append it, not even the same node in a
-//! later term. Proposals that depend on each other form a [`ProposalChain`], in which the rejection of one
-//! causes all later ones to be rejected too.
+//! A proposal can be bound to a term. This is necessary if the proposal depends on writes that were
+//! still in flight on that term's leader. Such a proposal must not be appended in a later term,
+//! even if the same node is the leader again. Proposals that depend on each other form a
+//! [`ProposalChain`], in which the rejection of one causes all later ones to be rejected too.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -17,13 +17,14 @@ use crate::entry_log::{EntryId, EntryIndex, Term};
 use crate::error::{Error, Result};
 use crate::raft::state::{ProposalCallback, ReplicaState, STOPPED_EARLY};
 
-/// The state from which a proposal was computed, which determines when it may still be appended.
+/// The state that a proposal depends on. It determines whether the proposal is still valid when it
+/// is appended to the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProposalPrecondition {
     /// The proposal is valid under any leader.
     Anything,
-    /// The proposal depends on the records that this node has applied as the leader of the given
-    /// term.
+    /// The proposal is valid only while this node is the leader in the given term, because it
+    /// depends on the records that the node has applied.
     Term(Term),
     /// The proposal depends on earlier proposals in the same chain, which may not have been applied
     /// yet.
@@ -65,7 +66,8 @@ impl Group {
         outcome
     }
 
-    /// Calls `done` with the outcome of the entry that `append` proposes.
+    /// Calls `append` to propose a log entry, and calls `done` once the outcome of the proposal is
+    /// known.
     pub(super) fn submit(
         &self,
         append: impl FnOnce(&mut ReplicaState) -> Result<EntryId>,

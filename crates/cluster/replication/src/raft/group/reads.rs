@@ -85,11 +85,11 @@ impl Group {
     /// Waits until this node has applied the entry at `index`.
     ///
     /// # Errors
-    /// Returns [`Error::Timeout`] if this takes longer than `within`, and [`Error::Stopped`] if the
-    /// replica is stopped.
-    pub fn wait_applied(&self, index: EntryIndex, within: Duration) -> BoxFuture<'_, Result<()>> {
+    /// Returns [`Error::Timeout`] if this takes longer than `timeout`, and [`Error::Stopped`] if
+    /// the replica is stopped.
+    pub fn wait_applied(&self, index: EntryIndex, timeout: Duration) -> BoxFuture<'_, Result<()>> {
         let reached =
             move |raft: &Raft| raft.last_applied().filter(|it| it.index >= index).map(drop);
-        Box::pin(self.0.wait_within(within, reached))
+        Box::pin(self.0.wait_within(timeout, reached))
     }
 }

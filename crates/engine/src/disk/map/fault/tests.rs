@@ -163,8 +163,8 @@ fn a_signal_that_was_ignored_stays_ignored_but_a_fault_is_not() {
     assert_eq!(output.status.signal(), Some(libc::SIGBUS));
 }
 
-/// The slot alternates between a range below an address and a range above it. A torn read would
-/// appear to contain that address.
+/// A writer switches the slot between a range below `ADDRESS` and a range above it. A torn read
+/// could combine their bounds into a range that contains `ADDRESS`.
 #[test]
 fn a_concurrently_modified_range_is_never_read_torn() {
     const ADDRESS: usize = 5_000;

@@ -57,7 +57,8 @@ fn sets_are_blind_until_a_rewrite_reaches_their_records() {
 #[test]
 fn a_rewrite_verifies_and_sorts_one_chunk_at_a_time() {
     let (disk, store) = with_long_segment();
-    // With this section order, sorting the whole segment in one run would reverse all keys.
+    // These sections are in reverse key order, so if the whole segment were sorted at once, all of
+    // its keys would end up reversed.
     store.enable_section_index(|key| !u16::from_be_bytes([key[0], key[1]]));
     store.set("last", "new").unwrap();
     assert_eq!(displaced(&store), 1);
@@ -142,7 +143,7 @@ fn the_replay_finds_a_key_that_it_has_displaced() {
     store.set(&a, "newer").unwrap();
     assert_eq!(values(after_kill(&disk).iter()), "new newer");
 
-    // A tombstone neither displaces an entry nor is displaced.
+    // A tombstone never displaces an index entry, and a later write never displaces a tombstone.
     let (disk, store) = store_with_cold_key(&a);
     store.remove(&a).unwrap();
     store.set(&a, "new").unwrap();

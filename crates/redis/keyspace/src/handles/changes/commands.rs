@@ -13,8 +13,8 @@ use crate::Context;
 use crate::changes::records;
 use crate::error::{CommandError, NO_MEMORY};
 
-/// Collects the commands that describe a change to one key. Each command repeats the key, so all
-/// but the first are charged to the client memory budget.
+/// Collects the commands that describe a change to one key. Each command contains its own copy of
+/// the key, so every command after the first is charged to the client memory budget.
 pub(in crate::handles) struct ChangeDescription<'d> {
     pub(super) store: &'d KvStore,
     pub(super) key: &'d [u8],
@@ -24,12 +24,13 @@ pub(in crate::handles) struct ChangeDescription<'d> {
     charge: &'d mut dyn FnMut(usize) -> bool,
 }
 
-/// Bytes of replication commands per change that are exempt from the memory budget, so that
-/// ordinary changes can always be replicated.
+/// Each change may produce this many bytes of replication commands without being charged to the
+/// memory budget, so that ordinary changes can always be replicated.
 const UNCHARGED_BYTES: usize = 256 << 10;
 
 impl ChangeDescription<'_> {
-    /// Runs `describe` and returns the commands that it adds, or `None` if it gives up.
+    /// Calls `describe` to express a change as commands. Returns those commands, or `None` if
+    /// `describe` could not express the change.
     ///
     /// # Errors
     /// Fails if the commands exceed the remaining client memory budget.
@@ -41,8 +42,8 @@ impl ChangeDescription<'_> {
         let store = &cx.data().store;
         let mut fits = true;
         let mut described = 0;
-        // The allocator measures the description itself. Reserve memory for the copy that the
-        // change stream or replication feed makes later.
+        // The memory of the description itself is already counted by the allocator. Reserve memory
+        // only for the copy that the change stream or replication feed makes later.
         let charge = &mut |bytes: usize| {
             described += bytes;
             fits = fits && (described < UNCHARGED_BYTES || cx.access.memory.reserve(described));
@@ -93,11 +94,12 @@ impl ChangeDescription<'_> {
 
     // --- any type ---
 
-    /// Describes overwriting the key with a packed value, discarding any commands added so far. The
-    /// effect's `expires_at` is the key's own deadline.
+    /// Describes the change as overwriting the key with a packed value, and discards any commands
+    /// added so far. The `expires_at` in `packed` is the deadline of the key itself.
     pub(super) fn replace(&mut self, packed: WriteEffect<'_>) {
         let WriteEffect::Set { value, tag, expires_at } = packed else { return self.abandon() };
-        // If all fields of a hash expire, the key's deadline is stored inside the record's value.
+        // If every field of a hash has a deadline, the key's own deadline is stored inside the
+        // record's value.
         let record = types::encode_expiring_hash(tag, value, expires_at);
         let record = record.as_ref().map_or(packed, |(value, end)| WriteEffect::Set {
             value,
@@ -109,8 +111,8 @@ impl ChangeDescription<'_> {
 
     /// Like [`replace`](ChangeDescription::replace), but takes the record exactly as it is stored.
     pub(super) fn replace_record(&mut self, record: WriteEffect<'_>) {
-        // Charge twice: once for the commands, which are not allocated yet, and once for their
-        // later copy.
+        // Charge the memory twice: once for the commands that are about to be built, and once for
+        // the copy that is made of them later.
         let fits = (self.charge)(2 * records::repeated_key_overhead(self.store, self.key, record));
         self.commands =
             fits.then(|| records::overwrite_commands(self.store, self.key, record)).flatten();
@@ -145,8 +147,8 @@ impl ChangeDescription<'_> {
 
     // --- strings ---
 
-    pub fn set_range(&mut self, at: usize, bytes: &[u8]) {
-        self.add(self.begin_command("SETRANGE").number_arg(at as u64).arg(bytes));
+    pub fn set_range(&mut self, offset: usize, bytes: &[u8]) {
+        self.add(self.begin_command("SETRANGE").number_arg(offset as u64).arg(bytes));
     }
 
     // --- lists ---
@@ -163,8 +165,9 @@ impl ChangeDescription<'_> {
         self.add(if count == 1 { pop } else { pop.arg(signed(count).to_string()) });
     }
 
-    /// Describes popping items and pushing them back onto the same list. The commands never leave
-    /// the list empty, because it would lose its deadline.
+    /// Generates the replication commands for popping items and pushing them back onto the same
+    /// list. The commands never empty the list, even temporarily, because that would delete the key
+    /// and lose its deadline.
     pub fn rotate(&mut self, (from, to): (ListEnd, ListEnd), items: &[&[u8]]) {
         if from != to {
             self.push(to, items);
@@ -179,8 +182,8 @@ impl ChangeDescription<'_> {
         self.add(self.begin_command("LSET").arg(index.to_string()).arg(item));
     }
 
-    pub fn remove_items(&mut self, item: &[u8], end: ListEnd, most: usize) {
-        let count = if end == ListEnd::Left { signed(most) } else { -signed(most) };
+    pub fn remove_items(&mut self, item: &[u8], end: ListEnd, max_count: usize) {
+        let count = if end == ListEnd::Left { signed(max_count) } else { -signed(max_count) };
         self.add(self.begin_command("LREM").arg(count.to_string()).arg(item));
     }
 

@@ -1,5 +1,5 @@
-//! Derives the commands for a change to a stream by comparing the state that a command loaded with
-//! the state that it saves.
+//! Generates the commands that replicate a change to a stream. They are derived by comparing the
+//! stream's state before and after the change.
 //!
 //! ```text
 //!  entries     XADD with its id, XTRIM MAXLEN, XDEL; XSETID if the counters still differ
@@ -93,7 +93,8 @@ impl ChangeDescription<'_> {
                 removed.iter().map(StreamId::to_string),
             );
         }
-        // `XSETID` cannot express that no entry has ever been deleted.
+        // `XSETID` cannot reset the highest deleted ID to 0-0, the value that means that no entry
+        // has ever been deleted.
         if deleted != new.max_deleted_id
             && new.max_deleted_id == StreamId::MIN
             && new.count() <= MAX_RESENT
@@ -119,8 +120,8 @@ impl ChangeDescription<'_> {
             self.add(set.arg("IDMP-MAXSIZE").number_arg(new.retention.max_size));
         }
         for (message, id) in new.ids.iter().filter(|(it, id)| old.ids.get(it) != Some(id)) {
-            // `XIDMPRECORD` requires the entry to exist, but the command that added it has also
-            // trimmed it.
+            // `XIDMPRECORD` requires the entry to exist, so it cannot be used if the command that
+            // added the entry also trimmed it.
             if stream.entry(*id).is_none() {
                 return self.abandon();
             }
@@ -141,7 +142,8 @@ impl ChangeDescription<'_> {
         }
         let changed = new.pending.iter().filter(|(id, _)| delivery(new, id) != delivery(old, id));
         let mut changed: Vec<_> = changed.collect();
-        // Preserve the order of released entries, because the replica numbers them as they arrive.
+        // Send released entries in the order in which they were released, because the replica
+        // numbers them in order of arrival.
         changed.sort_by_key(|(_, pending)| pending.delivered_at);
         for (id, pending) in changed {
             let owner = new.owner(pending);

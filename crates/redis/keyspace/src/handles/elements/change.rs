@@ -10,13 +10,14 @@ use crate::error::{CommandError, CommandResult};
 use crate::handles::batch_limits::WRITE_TOO_LARGE;
 use crate::handles::context::CommandMode;
 
-/// Minimum number of element changes for which the rewritten blocks are counted against the batch
-/// and memory limits.
+/// If a command changes at least this many elements, the blocks that it rewrites are counted
+/// against the batch and memory limits.
 const MANY_CHANGES: usize = 1000;
 
 impl Elements<'_, '_, '_> {
-    /// Estimates the total size of the blocks that changing `elements` will rewrite, and charges
-    /// that memory. The `(suffix, value)` pairs must be in ascending or descending order.
+    /// Estimates the total size of the blocks that must be rewritten to change `elements`, and
+    /// accounts for that much memory. The `(suffix, value)` pairs must be in ascending or
+    /// descending order.
     #[inline]
     pub(in crate::handles) fn estimate_block_bytes<'e>(
         &mut self,

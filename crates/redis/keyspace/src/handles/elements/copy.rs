@@ -34,12 +34,13 @@ impl Elements<'_, '_, '_> {
     /// Copies all elements to a new collection, whose root the caller writes afterwards.
     ///
     /// # Errors
-    /// Fails if the store cannot be read, or if the elements exceed 512 MiB, because they stay in
-    /// memory until they are committed.
-    pub fn copy_to(&mut self, copy: CollectionId) -> CommandResult {
+    /// Fails if the store cannot be read, or if the elements exceed 512 MiB. The limit exists
+    /// because the copies stay in memory until they are committed.
+    pub fn copy_to(&mut self, destination: CollectionId) -> CommandResult {
         if self.cx.access.attempt.is_running() {
-            // Read everything first to trigger any cache misses, because copies proposed in earlier
-            // batches cannot be rolled back.
+            // Read all elements first, so that any cache miss aborts the attempt before it has
+            // written anything. The copy may span several batches, and a batch cannot be rolled
+            // back once it has been proposed.
             self.element_count_and_size()?;
         }
         let mut walk = self.walk_parts()?;
@@ -56,7 +57,12 @@ impl Elements<'_, '_, '_> {
             }
             self.cx.charge_write(bytes)?;
             self.cx.collections().stage_new_collection_elements(|emit| {
-                packer.add(copy.rebase_element_key(element.key), element.value, arrival, emit)
+                packer.add(
+                    destination.rebase_element_key(element.key),
+                    element.value,
+                    arrival,
+                    emit,
+                )
             })?;
         }
         self.cx.collections().stage_new_collection_elements(|emit| packer.flush(emit))

@@ -35,13 +35,16 @@ impl Elements<'_, '_, '_> {
         Ok(())
     }
 
-    /// Calls `show` with the name and value of each hash field whose deadline is in the future.
-    /// Their number is not known in advance, because the server may remove newly expired fields
-    /// while a command reads on another thread.
+    /// Calls `visit` with the name and value of each hash field whose deadline is in the future.
+    /// The number of such fields is not known in advance, because the server may remove newly
+    /// expired fields while a command reads on another thread.
     ///
     /// # Errors
-    /// Fails if the store cannot be read. `show` may already have been called for some fields.
-    pub fn for_each_expiring_field(&mut self, mut show: impl FnMut(&[u8], &[u8])) -> CommandResult {
+    /// Fails if the store cannot be read. `visit` may already have been called for some fields.
+    pub fn for_each_expiring_field(
+        &mut self,
+        mut visit: impl FnMut(&[u8], &[u8]),
+    ) -> CommandResult {
         let length = self.expiring_field_count()?;
         if length == 0 {
             return Ok(());
@@ -53,7 +56,7 @@ impl Elements<'_, '_, '_> {
         while let Some(field) = walk.next(self)? {
             let (deadline, value) = split_deadline(field.value).ok_or(MALFORMED)?;
             if deadline > now {
-                show(decode_name_suffix(field.suffix()), value);
+                visit(decode_name_suffix(field.suffix()), value);
             }
         }
         Ok(())

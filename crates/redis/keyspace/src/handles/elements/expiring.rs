@@ -50,7 +50,8 @@ impl Elements<'_, '_, '_> {
                 || self.count_between(CollectionPart::Expiring, &[], None)? > 0))
     }
 
-    /// Returns the lowest suffix in [`CollectionPart::Deadlines`] that an unexpired field can have.
+    /// Returns the lowest key suffix in [`CollectionPart::Deadlines`] that an unexpired field can
+    /// have.
     fn next_deadline(&self) -> [u8; 8] {
         self.cx.now().0.saturating_add(1).to_be_bytes()
     }
@@ -139,8 +140,9 @@ impl Elements<'_, '_, '_> {
         Ok(found)
     }
 
-    /// Returns key ranges that together contain one key per unexpired element: the main part, and
-    /// the future portion of [`CollectionPart::Deadlines`].
+    /// Returns key ranges that together contain one key for each unexpired element. The ranges
+    /// cover the collection's main part, and the entries of [`CollectionPart::Deadlines`] whose
+    /// deadlines are still in the future.
     pub(super) fn live_key_ranges(&mut self) -> Vec<(Vec<u8>, Vec<u8>)> {
         let mut ranges = vec![self.bounds(self.parts.main)];
         if self.may_have_expiring() {
@@ -172,11 +174,11 @@ impl Elements<'_, '_, '_> {
 
     /// Returns the elements at the given ranks, which must be ascending and less than
     /// [`len`](Elements::len). Expiring fields rank after all others.
-    pub(super) fn load_by_ranks(&mut self, places: &[u64]) -> Result<Vec<Element>, CommandError> {
-        let mut found = Vec::with_capacity(places.len());
-        let mut places = places.to_vec();
-        // Each call to `keys_at_ranks` visits all uncommitted changes, so pass it at least that
-        // many ranks to amortize the cost.
+    pub(super) fn load_by_ranks(&mut self, ranks: &[u64]) -> Result<Vec<Element>, CommandError> {
+        let mut found = Vec::with_capacity(ranks.len());
+        let mut ranks = ranks.to_vec();
+        // Each call to `keys_at_ranks` visits all uncommitted changes. To amortize that cost, look
+        // up at least as many ranks per call as there are changes.
         let id = self.id;
         let changes = self
             .queue()
@@ -184,12 +186,12 @@ impl Elements<'_, '_, '_> {
             .map_or(0, |it| it.sample_space_size() as usize);
         for (from, to) in self.live_key_ranges() {
             let length = self.count((&from, &to))?;
-            let behind = places.split_off(places.partition_point(|place| *place < length));
-            for some in places.chunks(LOOKUPS_PER_VERSION.max(changes)) {
+            let behind = ranks.split_off(ranks.partition_point(|place| *place < length));
+            for some in ranks.chunks(LOOKUPS_PER_VERSION.max(changes)) {
                 let keys = self.keys_at_ranks((&from, &to), some)?;
                 found.extend(self.load_by_keys(keys)?);
             }
-            places = behind.into_iter().map(|place| place - length).collect();
+            ranks = behind.into_iter().map(|place| place - length).collect();
         }
         Ok(found)
     }

@@ -1,7 +1,8 @@
 //! Selects random elements of a large collection without computing their ranks.
 //!
-//! This uses rejection sampling: it draws among stored and uncommitted elements until it hits one
-//! that is current. Selecting by rank would cost every command a pass over all uncommitted changes.
+//! This uses rejection sampling: it draws from both the stored and the uncommitted elements until
+//! it finds one that has not been replaced or removed. Selecting by rank would require every
+//! command to iterate over all uncommitted changes.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +16,8 @@ use crate::random::generator;
 
 /// Number of consecutive rejected draws after which sampling falls back to selection by rank.
 const MAX_MISSES: usize = 32;
-/// Maximum number of elements to look up in one version of the store, which cannot free memory
-/// while that version is pinned.
+/// Maximum number of elements to look up while one version of the store is pinned. The number is
+/// limited because the store cannot free memory during that time.
 pub(super) const LOOKUPS_PER_VERSION: usize = 1024;
 
 /// Returns `count` distinct elements chosen uniformly at random, or all elements if there are
@@ -31,7 +32,8 @@ pub fn sample(
     }
     elements.cx.work_budget().declare_element_reads(count as u64)?;
     let mut random = generator();
-    // Beyond half of the collection, most draws would hit elements that were already chosen.
+    // Draw elements at random only if at most half of the collection is requested. Beyond that,
+    // most draws would hit elements that were already chosen.
     if count <= length / 2
         && let Some(drawn) = draw(elements, count, &mut random)?
     {

@@ -35,9 +35,9 @@ pub struct ElementCursor {
 }
 
 impl ElementCursor {
-    pub(super) fn new(rest: Range<Vec<u8>>, end: ListEnd) -> ElementCursor {
+    pub(super) fn new(key_range: Range<Vec<u8>>, end: ListEnd) -> ElementCursor {
         ElementCursor {
-            rest,
+            rest: key_range,
             end,
             stretch: ElementBuffer::default(),
             key: Vec::new(),

@@ -34,8 +34,8 @@ use crate::error::{CommandError, CommandResult, DISCONNECTED};
 use crate::handles::access::is_hidden_by_expiry;
 use crate::handles::context::CommandMode;
 
-/// Number of keys in the first step of a scan, which is enough when the caller needs just any one
-/// key.
+/// Number of keys read in the first step of a scan. This small step is enough for a caller that
+/// only needs one arbitrary key.
 const FIRST_STEP: usize = 1 << 8;
 /// Maximum number of keys in one step of a scan.
 const LONGEST_STEP: usize = 1 << 16;
@@ -80,8 +80,9 @@ impl ScanRequester {
     }
 }
 
-/// Runs a job that reads many keys on another thread. Inside a transaction or script, the job runs
-/// inline instead, so any non-blocking attempt is abandoned first.
+/// Moves a job that reads many keys to another thread. Inside a transaction or script, the job runs
+/// inline instead and may block on the disk. If the request is being attempted with non-blocking
+/// reads, that attempt is therefore abandoned first.
 fn offload(
     cx: &mut Context<'_, '_>,
     reply: &mut Reply<'_>,

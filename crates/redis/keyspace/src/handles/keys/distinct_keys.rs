@@ -15,11 +15,11 @@ pub struct DistinctKeys<'k> {
 }
 
 impl<'k> DistinctKeys<'k> {
-    pub fn from_keys(all: impl Iterator<Item = &'k [u8]>) -> DistinctKeys<'k> {
+    pub fn from_keys(all_keys: impl Iterator<Item = &'k [u8]>) -> DistinctKeys<'k> {
         let mut keys = Vec::new();
         let mut places = Vec::new();
         let mut known = HashMap::new();
-        for key in all {
+        for key in all_keys {
             let place = *known.entry(key).or_insert(keys.len());
             if place == keys.len() {
                 keys.push(key);

@@ -192,8 +192,8 @@ impl KeyHandle<'_, '_, '_> {
             return Ok(false);
         }
         if is_module(value.tag) && is_root(value.tag) && changes::is_change_capture_enabled(cx) {
-            // Replicas may need the whole value, so declare its size now, while the command can
-            // still move to another thread.
+            // The whole value may have to be copied for replicas. Declare its size now, while the
+            // command can still be moved to another thread.
             cx.work_budget().declare_bytes_to_copy(
                 ModuleValueHeader::from_root(&value.bytes).ok_or(MALFORMED)?.body_length,
             )?;

@@ -94,13 +94,13 @@ fn decode(
         });
         if decoded == Err(DumpError::Memory) && needed > most && most == MAX_UNPACKED_ON_WORKER {
             cx.work_budget().declare_element_reads((needed / BYTES_OF_ELEMENT) as u64)?;
-            // Keep an explicit cap, because commands from a replication source or a file are exempt
-            // from the client memory budget.
+            // Retry with a higher memory limit. A limit is still needed, because commands from a
+            // replication source or a file are exempt from the client memory budget.
             (most, needed) = ((cx.data().memory.input_limit() as usize).max(most + 1), 0);
             continue;
         }
-        // Report these as limits of this server, because the Redis that wrote the payload could
-        // read it.
+        // These errors do not mean that the payload is invalid, since the Redis that wrote it could
+        // read it. Report them as limitations of this server.
         if let Err(error @ (DumpError::Memory | DumpError::Unsupported)) = &decoded {
             return Err(CommandError::from_reason(error).into_limit_error());
         }

@@ -9,8 +9,9 @@ use crate::error::CommandError;
 use crate::handles::context::Value;
 use crate::handles::elements::Elements;
 
-/// Returns the [footprint] of `key` in bytes, or `None` if it does not exist. A large collection is
-/// estimated from its first `samples` elements, or measured fully if `samples` is 0.
+/// Returns the [footprint] of `key` in bytes, or `None` if it does not exist. The size of a large
+/// collection is estimated from its first `samples` elements. If `samples` is 0, all elements are
+/// measured.
 pub fn stored_size(
     cx: &mut Context<'_, '_>,
     key: &[u8],

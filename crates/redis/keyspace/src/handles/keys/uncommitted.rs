@@ -18,7 +18,7 @@ use crate::Context;
 use crate::error::CommandResult;
 use crate::handles::context::CommandMode;
 
-/// The state of a key after its uncommitted writes.
+/// The state that a key will have once its uncommitted writes are applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UncommittedKeyState {
     /// The key has a value, possibly with an expiration time.
@@ -55,8 +55,8 @@ pub(crate) struct UncommittedView {
 }
 
 impl UncommittedView {
-    /// Captures the uncommitted writes that the command must see. In a transaction, the reply is
-    /// then held until they commit.
+    /// Captures the uncommitted writes that the command must see. In a transaction, the command's
+    /// reply is then held back until those writes commit.
     pub fn capture(cx: &mut Context<'_, '_>) -> UncommittedView {
         let mut view = UncommittedView::default();
         match cx.mode {
@@ -78,8 +78,8 @@ impl UncommittedView {
         self.uncommitted.is_empty()
     }
 
-    /// Returns whether the caller must first wait for earlier batches, which a worker thread must
-    /// not do.
+    /// Returns whether the caller must first wait for earlier batches to commit. Such a wait is not
+    /// allowed on a worker thread.
     pub(crate) fn must_wait_for_commit(&self) -> bool {
         !self.after.is_empty()
     }

@@ -11,7 +11,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::handles::context::CommandMode;
 
 /// Maximum total size of a batch in bytes: the store's limit minus some room for headers.
-/// `MAX_BEFORE_LAST` similarly limits all records but the last.
+/// `MAX_BEFORE_LAST` is the corresponding limit on the size of a batch without its last record.
 const MAX_WRITTEN: u64 = MAX_BATCH_BYTES - (1 << 20);
 pub const MAX_BEFORE_LAST: u64 = MAX_SEGMENT_SIZE - (1 << 20);
 /// Maximum size of a batch in a cluster, in bytes: the longest allowed value plus room for earlier
@@ -31,31 +31,33 @@ pub struct BatchLimits<'h, 'c, 's> {
 }
 
 impl BatchLimits<'_, '_, '_> {
-    /// Checks that the store accepts this key with a value of `length` bytes. Otherwise the whole
-    /// batch would fail, including the commands of other clients.
+    /// Checks that the store accepts this key with a value of `value_length` bytes. Otherwise the
+    /// whole batch would fail, including the commands of other clients.
     #[inline]
-    pub fn check_write(&mut self, key: &[u8], length: usize) -> CommandResult {
+    pub fn check_write(&mut self, key: &[u8], value_length: usize) -> CommandResult {
         crate::handles::request::opening::check_key_access(self.cx, key, KeyOpenMode::Write)?;
-        self.cx.work_budget().declare_bytes_to_copy(length)?;
+        self.cx.work_budget().declare_bytes_to_copy(value_length)?;
         let hot = self.cx.access.data.config.hot_settings();
         let longest_key = hot.max_key_length();
         let longest_value = hot.max_value_length();
-        let is_long = length > longest_value && !self.has_value_at_least(key, length)?;
+        let is_long =
+            value_length > longest_value && !self.has_value_at_least(key, value_length)?;
         if key.len() > longest_key || is_long {
-            return Err(refused_length(key.len(), longest_key, length, longest_value));
+            return Err(refused_length(key.len(), longest_key, value_length, longest_value));
         }
-        let record = record(key, length);
+        let record = record(key, value_length);
         if self.has_room(record, record, 0) {
             return Ok(());
         }
         let first = self.cx.call.first_own;
         let keyspace = self.cx.access.keyspace.number();
-        let freed = self.cx.queue().replaced_byte_count(first, keyspace, key, length);
+        let freed = self.cx.queue().replaced_byte_count(first, keyspace, key, value_length);
         if self.has_room(record, record, freed) { Ok(()) } else { Err(WRITE_TOO_LARGE) }
     }
 
-    /// Returns whether `key` already holds a value of at least `length` bytes. An oversized value
-    /// from before the store joined a cluster can still be repaired or given a new deadline.
+    /// Returns whether `key` already holds a value of at least `length` bytes. A value that was
+    /// written before the store joined a cluster may exceed the cluster's size limit. This check
+    /// allows such a value to be repaired or given a new deadline anyway.
     #[cold]
     fn has_value_at_least(&mut self, key: &[u8], length: usize) -> Result<bool, CommandError> {
         if self.cx.access.data.cluster.is_none() {
@@ -89,7 +91,8 @@ impl BatchLimits<'_, '_, '_> {
         left
     }
 
-    /// Checks that one batch can remove `from` and write `length` bytes to `to`.
+    /// Checks that a single batch has room to remove the key `from` and to write `length` bytes to
+    /// the key `to`.
     pub fn check_move(&mut self, from: &[u8], to: &[u8], length: usize) -> CommandResult {
         self.check_write(to, length)?;
         let last = record(to, length);
@@ -103,11 +106,11 @@ impl BatchLimits<'_, '_, '_> {
         self.check_room(total, last)
     }
 
-    /// Checks that `changes` element updates fit into one batch. `bytes` is the total length of
-    /// their names and values.
-    pub fn check_elements(&mut self, changes: usize, bytes: usize) -> CommandResult {
+    /// Checks that `change_count` element updates fit into one batch. `bytes` is the total length
+    /// of their names and values.
+    pub fn check_elements(&mut self, change_count: usize, bytes: usize) -> CommandResult {
         self.cx.work_budget().declare_bytes_to_copy(bytes)?;
-        if self.has_room_for_elements(changes, bytes)? { Ok(()) } else { Err(WRITE_TOO_LARGE) }
+        if self.has_room_for_elements(change_count, bytes)? { Ok(()) } else { Err(WRITE_TOO_LARGE) }
     }
 
     /// Checks that an element of `length` bytes fits into an otherwise empty batch.
@@ -116,8 +119,9 @@ impl BatchLimits<'_, '_, '_> {
         if is_clustered && length as u64 > MAX_CLUSTERED { Err(WRITE_TOO_LARGE) } else { Ok(()) }
     }
 
-    /// Like [`check_elements`](BatchLimits::check_elements), but returns `false` if the changes do
-    /// not fit, for commands that have another way to write the collection.
+    /// Like [`check_elements`](BatchLimits::check_elements), but returns `false` instead of an
+    /// error if the changes do not fit. This is intended for commands that have another way to
+    /// write the collection.
     pub(crate) fn has_room_for_elements(
         &mut self,
         changes: usize,
@@ -133,8 +137,9 @@ impl BatchLimits<'_, '_, '_> {
     /// Returns whether records totalling `total` bytes, the last of which has `last` bytes, fit
     /// into one batch.
     ///
-    /// If earlier writes occupy the space, they are proposed first. Only a command's first check
-    /// does this, because the command may have started writing by the next one.
+    /// If the open batch is too full, its earlier writes are proposed to make room. This happens
+    /// only on a command's first check, because by a later check the batch may contain some of the
+    /// command's own writes.
     ///
     /// # Errors
     /// Fails if the log rejects earlier writes that the command has read, because its own writes
@@ -157,8 +162,11 @@ impl BatchLimits<'_, '_, '_> {
         }
     }
 
-    /// Proposes earlier writes if a transaction or script of `bytes` might not fit into the same
-    /// batch. Must be called before anything is read, because the log may reject those writes.
+    /// Proposes the earlier writes in the open batch if that batch might not have room for a
+    /// transaction or script of `bytes` bytes.
+    ///
+    /// This must be called before the request reads anything. Otherwise, the request could read
+    /// earlier writes that the log then rejects.
     pub fn make_room_for(&mut self, bytes: usize) {
         let (records, gathered) = self.cx.queue().open_batch_size();
         if gathered + records as u64 * RECORD_OVERHEAD + bytes as u64 > MAX_BEFORE_LAST / 2 {
@@ -176,19 +184,22 @@ impl BatchLimits<'_, '_, '_> {
             .with_queue_for_proposal(self.cx.call.queue_id, |state| state.flush_for_large_command())
     }
 
-    /// Returns whether records totalling `total` bytes fit into the open batch once `freed` bytes
-    /// are dropped from it. The final record, of `last` bytes, may be larger than the others,
-    /// except in a transaction, where more may follow.
+    /// Returns whether records totalling `total_bytes` bytes fit into the open batch once
+    /// `freed_bytes` bytes are dropped from it.
+    ///
+    /// `last_record_bytes` is the size of the final record, which may extend past the limit that
+    /// applies to the earlier ones. This exception does not apply in a transaction, because more
+    /// records may follow.
     #[inline(always)]
-    pub fn has_room(&mut self, total: u64, last: u64, freed: u64) -> bool {
+    pub fn has_room(&mut self, total_bytes: u64, last_record_bytes: u64, freed_bytes: u64) -> bool {
         let (records, bytes) = self.cx.queue().open_batch_size();
-        let all = bytes + records as u64 * RECORD_OVERHEAD + total - freed;
+        let all = bytes + records as u64 * RECORD_OVERHEAD + total_bytes - freed_bytes;
         let before_last = match self.cx.mode {
-            CommandMode::Single => all - last,
+            CommandMode::Single => all - last_record_bytes,
             CommandMode::Transaction => all,
         };
         // Only values written before the store joined a cluster can be this long.
-        let is_old = last > MAX_CLUSTERED_VALUE + (1 << 20);
+        let is_old = last_record_bytes > MAX_CLUSTERED_VALUE + (1 << 20);
         match self.cx.access.data.cluster {
             Some(_) => all <= MAX_CLUSTERED || (is_old && before_last <= MAX_CLUSTERED),
             None => all <= MAX_WRITTEN && before_last <= MAX_BEFORE_LAST,

@@ -28,8 +28,8 @@ pub const LARGE_WRITE_BYTES: usize = 1 << 20;
 pub(in crate::handles) const MAX_SMALL_REQUEST_BYTES: usize = 64 << 10;
 /// Memory overhead of an element or argument in addition to its contents, in bytes.
 pub const ITEM_MEMORY_OVERHEAD: usize = 64;
-/// Number of copies of a write that are charged to the memory budget. Further copies exist for only
-/// one batch at a time.
+/// Number of in-memory copies of a write that are charged to the memory budget. Any further copies
+/// are not charged, because they exist for only one batch at a time.
 pub(crate) const CHARGED_COPIES_PER_WRITE: usize = 2;
 
 impl<'s> Context<'_, 's> {
@@ -39,9 +39,9 @@ impl<'s> Context<'_, 's> {
         self.reserve_memory(0)
     }
 
-    /// Like [`check_memory`](Context::check_memory), for elements that the command may write back.
-    /// Their future copies are charged now, because a command cannot be rejected once it has
-    /// started writing.
+    /// Like [`check_memory`](Context::check_memory), but for loaded elements that the command may
+    /// write back. The memory for the copies that this write would make is charged in advance,
+    /// because a command cannot be rejected once it has started writing.
     #[inline]
     pub(in crate::handles) fn check_element_memory(&mut self) -> CommandResult {
         let used = self.access.memory.used_bytes();
@@ -57,8 +57,8 @@ impl<'s> Context<'_, 's> {
         self.admit(|memory| memory.reserve(bytes))
     }
 
-    /// Charges the memory that writing a total of `bytes` will need. Memory that the command has
-    /// already allocated counts towards it.
+    /// Charges the command for the memory needed to write `bytes` bytes in total. Memory that the
+    /// command has already allocated counts towards that amount.
     pub fn charge_write(&mut self, bytes: usize) -> CommandResult {
         let total = bytes.saturating_mul(self.copies_of_write());
         self.admit(|memory| memory.reserve_total(total) && memory.reserve(0))
@@ -88,8 +88,8 @@ impl<'s> Context<'_, 's> {
 
     fn copies_of_write(&self) -> usize {
         match self.data().config.hot_settings().max_client_memory() {
-            // With an explicit limit, charge only one copy, so that any value a client could send
-            // can also be renamed or given a deadline.
+            // If `maxmemory-clients` is set, charge for only one copy. Any value that is small
+            // enough for a client to send can then also be renamed or given a deadline.
             Some(_) => 1,
             None => {
                 CHARGED_COPIES_PER_WRITE + usize::from(changes::is_change_capture_enabled(self))
@@ -98,12 +98,13 @@ impl<'s> Context<'_, 's> {
     }
 
     /// Charges memory for a long write request before it runs. If the operator has set
-    /// `maxmemory-clients`, that setting already bounds the request, so copies of its arguments are
-    /// free.
+    /// `maxmemory-clients`, that setting already bounds the request, so copies of the request's
+    /// arguments are not charged.
     #[cold]
     pub(crate) fn charge_request(&mut self, args: Args<'_>) -> CommandResult {
         if self.data().config.hot_settings().max_client_memory().is_some() {
-            // Allow twice the size, because the measured buffers may be only half full.
+            // Allow twice the size of the copies, because memory is measured by allocated capacity,
+            // and a buffer may be only half full.
             self.access.memory.raise_allowance(2 * argument_copy_bytes(args));
         }
         if args.total_bytes() > LARGE_WRITE_BYTES {

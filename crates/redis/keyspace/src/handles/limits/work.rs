@@ -32,8 +32,8 @@ pub enum ExecutionThread {
     /// The worker thread, inside a script or transaction that can be rolled back and restarted on
     /// another thread.
     WorkerInMovableUnit,
-    /// A dedicated thread that serves no other client. Writes stay private until the end, so the
-    /// work can be cancelled at any point.
+    /// A dedicated thread that serves no other client. The request's writes are not visible to
+    /// others until it finishes, so the work can be cancelled at any point.
     Own,
 }
 
@@ -45,7 +45,8 @@ pub struct ElementReadCounter {
     most: usize,
     /// Whether the command reads keys that its key specification does not declare.
     pub has_other_keys: bool,
-    /// Whether the command may block on its keys. Cleared when its arguments rule that out.
+    /// Whether the command may block while waiting for its keys. This is cleared if the command's
+    /// arguments show that it will not block.
     may_wait: bool,
 }
 
@@ -69,9 +70,9 @@ pub fn exceeds_worker_limits<'a>(requests: impl IntoIterator<Item = Args<'a>>) -
     words > MAX_ARGUMENTS_ON_WORKER || bytes >= LARGE_VALUE_BYTES
 }
 
-/// Returns whether a request outside a transaction is large enough to go straight to another
-/// thread. This excludes scripts, which have their own thread, and commands that change the
-/// connection's state.
+/// Returns whether a request outside a transaction is so large that it should be offloaded to
+/// another thread immediately. Always returns `false` for scripts, which have their own thread, and
+/// for commands that change the connection's state.
 #[inline]
 pub fn should_offload_immediately(spec: &CommandSpec, args: Args<'_>) -> bool {
     exceeds_worker_limits([args])
@@ -88,7 +89,8 @@ fn check_connected(client: &ClientFlags) -> CommandResult {
     if client.killed.load(Ordering::Relaxed) { Err(DISCONNECTED) } else { Ok(()) }
 }
 
-/// Counts the work of a command, and decides whether it stays on its worker.
+/// Tracks how much work a command does, and decides whether the command can stay on its worker
+/// thread or must move to another thread.
 pub struct WorkBudget<'h, 'c, 's> {
     pub(in crate::handles) cx: &'h mut Context<'c, 's>,
 }
@@ -113,11 +115,12 @@ impl WorkBudget<'_, '_, '_> {
         Err(RestartReason::OtherThread.into())
     }
 
-    /// Declares that the command is about to copy `bytes` bytes. Must be called before it writes.
+    /// Declares that the command is about to copy `bytes` bytes. This must be called before the
+    /// command writes anything.
     ///
     /// # Errors
-    /// Fails if that is too much for a worker, in which case the command is restarted on another
-    /// thread, or if it exceeds the client memory budget.
+    /// Fails if the copy is too large to make on a worker, in which case the command is restarted
+    /// on another thread. Also fails if the copy would exceed the client memory budget.
     #[inline]
     pub fn declare_bytes_to_copy(&mut self, bytes: usize) -> CommandResult {
         if bytes < LARGE_WRITE_BYTES {
@@ -177,9 +180,10 @@ impl WorkBudget<'_, '_, '_> {
         if self.is_cancellable() { check_connected(self.cx.caller.flags) } else { Ok(()) }
     }
 
-    /// Returns a closure that performs [`check_client_alive`](WorkBudget::check_client_alive)
-    /// between the steps of a job. A standalone command's job has a dedicated thread, whereas a
-    /// transaction's job runs inline.
+    /// Returns a closure that a job can call between its steps to perform
+    /// [`check_client_alive`](WorkBudget::check_client_alive). Whether the job can be cancelled
+    /// depends on where it runs: a single command's job has its own thread, whereas a job inside a
+    /// transaction runs on the current thread.
     pub fn disconnect_checker(&self) -> impl Fn() -> CommandResult + Send + use<> {
         let thread = if self.cx.mode == CommandMode::Single {
             ExecutionThread::Own
@@ -190,8 +194,8 @@ impl WorkBudget<'_, '_, '_> {
         move || client.as_deref().map_or(Ok(()), check_connected)
     }
 
-    /// Lets the request keep running after its client is killed, as a request on a worker always
-    /// does.
+    /// Lets the request keep running after its client is killed. Requests that run on a worker
+    /// thread always behave this way.
     pub fn ignore_client_kill(&mut self) {
         self.cx.access.outlives_client = self.cx.access.thread == ExecutionThread::Own;
     }
@@ -209,28 +213,29 @@ impl WorkBudget<'_, '_, '_> {
             && !self.cx.caller.sender.is_trusted()
     }
 
-    /// Returns whether this individual command can be moved to another thread. It cannot if it is
-    /// part of a transaction, which moves only as a whole, or if it may block, which requires
-    /// holding the write queue lock.
+    /// Returns whether this individual command can be moved to another thread. A command in a
+    /// transaction cannot, because a transaction only moves as a whole. Neither can a command that
+    /// may block, because blocking requires holding the write queue lock.
     pub fn is_command_offloadable(&self) -> bool {
         self.cx.mode == CommandMode::Single
             && !(self.cx.spec.waits_for_keys() && self.cx.access.element_reads.may_wait)
     }
 
-    /// Returns whether the request is so large that the command must leave its worker.
+    /// Returns whether the request is so large that the command must be offloaded from its worker
+    /// to another thread.
     #[inline]
     pub fn is_large_request(&self, args: Args<'_>) -> bool {
         should_offload_immediately(self.cx.spec, args) && self.is_command_offloadable()
     }
 
-    /// Counts one element read by the command, and checks its memory usage.
+    /// Records that the command has read one element, and checks the command's memory usage.
     #[inline]
     pub fn record_element_read(&mut self) -> CommandResult {
         self.record_element_reads(1)
     }
 
-    /// Like [`record_element_read`](WorkBudget::record_element_read), but for `count` elements that were read
-    /// together.
+    /// Like [`record_element_read`](WorkBudget::record_element_read), but for `count` elements that
+    /// were read together.
     pub(in crate::handles) fn record_element_reads(&mut self, count: usize) -> CommandResult {
         self.declare_element_reads(count as u64)?;
         let before = self.cx.access.element_reads.count;
@@ -242,8 +247,8 @@ impl WorkBudget<'_, '_, '_> {
         self.cx.check_element_memory()
     }
 
-    /// Pins the command to its thread before it writes elements in separate batches, because a
-    /// restart would write them all again.
+    /// Prevents the command from being restarted on another thread. Call this before writing
+    /// elements in separate batches, because a restart would write them all again.
     pub(crate) fn pin_to_current_thread(&mut self) {
         self.cx.access.element_reads.most = usize::MAX;
     }
@@ -257,23 +262,24 @@ impl WorkBudget<'_, '_, '_> {
         self.begin_write();
     }
 
-    /// Records a rollback point and how much reserved disk space the command may use. Must be
-    /// called before adding anything to the open batch, even elements that no key refers to yet.
+    /// Sets a rollback point, and records how much of the reserved disk space the command may use.
+    /// Must be called before adding anything to the open batch, even elements that no key refers to
+    /// yet.
     #[inline]
     pub(crate) fn begin_write(&mut self) {
         self.cx.access.begin_write(self.cx.call.queue_id, self.cx.spec.disk_reserve_claim());
     }
 
     /// Like [`begin_write`](Self::begin_write), but for writing the elements of a new collection.
-    /// The new elements take extra disk space until the old collection is cleaned up, even if the
-    /// command only removes data.
+    /// Such a write needs extra disk space even if the command only removes data, because the old
+    /// collection stays on disk until it is cleaned up.
     pub(crate) fn begin_new_collection_write(&mut self) {
         let claim = self.cx.spec.disk_reserve_claim().min(aryavarth::SpaceClaim::Remainder);
         self.cx.access.begin_write(self.cx.call.queue_id, claim);
     }
 
-    /// Declares that the command reads keys beyond its key specification. If it writes on another
-    /// thread, it then locks all keys.
+    /// Declares that the command reads keys that its key specification does not list. If such a
+    /// command writes while running outside its worker thread, it locks all keys.
     pub fn declare_extra_key_reads(&mut self) {
         self.cx.access.element_reads.has_other_keys = true;
     }

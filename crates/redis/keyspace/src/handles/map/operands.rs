@@ -51,7 +51,7 @@ struct Operand {
 
 enum Members {
     Plain(Set),
-    /// A sorted set, or a large set that was loaded.
+    /// The members of a sorted set, or of a large set that has been loaded into memory.
     Scored(InsertionOrderedMap<f64>),
     Large {
         root: CollectionRoot,
@@ -66,7 +66,8 @@ enum Members {
 struct MergeCursor {
     root: CollectionRoot,
     cursor: ElementCursor,
-    /// The hash and score of a member that was read but sorts after all that have been searched for.
+    /// The hash and score of a member that was read but sorts after all that have been searched
+    /// for.
     ahead: Option<(u64, f64)>,
     /// The name of the member in `ahead`.
     ahead_name: Vec<u8>,
@@ -126,8 +127,8 @@ impl SetOperands {
         indexes
     }
 
-    /// Calls `visit` with each member that is in every set, and its score in each of them. `most`
-    /// is the number of members after which `visit` will stop the search.
+    /// Calls `visit` for each member of the intersection, passing the member's score in each set.
+    /// `most` tells this method how many members `visit` will accept before it stops the search.
     pub fn intersect(
         mut self,
         cx: &mut Context<'_, '_>,

@@ -6,8 +6,8 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Returns an element's position in a scan, which is the upper 32 bits of the hash that orders a
-/// large collection.
+/// Returns an element's position in a scan. A large collection orders its elements by the hash of
+/// their names, and the position is the upper 32 bits of that hash.
 pub fn scan_position(name: &[u8]) -> u64 {
     xxh3_64(name) >> 32
 }
@@ -35,8 +35,8 @@ impl PageRequest {
         u32::try_from(self.cursor).ok().map(u32::to_be_bytes)
     }
 
-    /// Returns the scan position of the first element after this page, which is never 0, or `None`
-    /// on the last page.
+    /// Returns the scan position of the first element after this page, or `None` if this is the
+    /// last page. The position is never 0.
     pub fn next_cursor(self, names: impl Iterator<Item = impl AsRef<[u8]>>) -> Option<u64> {
         let positions = names.map(|name| scan_position(name.as_ref()));
         let mut positions: Vec<u64> = positions.filter(|it| *it >= self.cursor).collect();

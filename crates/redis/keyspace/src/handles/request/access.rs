@@ -20,7 +20,7 @@ use crate::{Data, LookupCounters, RequestOrigin};
 /// The replica from which a command reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReadSource {
-    /// The only copy of the data, on a standalone server.
+    /// This is a standalone server, which holds the only copy of the data.
     Single,
     /// This node is the shard's leader in the given term.
     Leader(Term),
@@ -34,18 +34,19 @@ pub enum ReadSource {
 pub enum ReadClock {
     /// The expiry clock, which the store uses to remove expired keys.
     Expiry,
-    /// The clock that follows real time. A Redis replica uses it for client reads, because its
-    /// expiry clock is held back until the primary deletes the keys.
+    /// The clock that follows real time. A server that replicates from Redis uses it for client
+    /// reads. Such a server holds its expiry clock back, so that expired keys are kept until the
+    /// primary deletes them.
     Running,
 }
 
-/// Where a command finds its keys while all data is being replaced.
+/// Where a command looks up its keys while the entire dataset is being replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyView {
     /// Keys are looked up in the selected database, as in normal operation.
     Database,
-    /// Keys are looked up in the [staged](Database::staged) database while the old keys are being
-    /// removed.
+    /// Keys are looked up in the [staged](Database::staged) database. This view is used while a
+    /// dataset replacement removes the old keys.
     Staged,
     /// Keys are looked up first in the staged database and then in the regular one, while the new
     /// keys are being moved between them.
@@ -275,8 +276,8 @@ impl<'s> DataAccess<'s> {
         self.guard.release();
     }
 
-    /// Records the request's rollback point and how much reserved disk space it may use. Must be
-    /// called before adding anything to a queue's open batch.
+    /// Sets the request's rollback point, and records how much of the reserved disk space the
+    /// request may use. Must be called before adding anything to a queue's open batch.
     #[inline]
     pub(in crate::handles) fn begin_write(&mut self, queue_id: QueueId, claim: SpaceClaim) {
         if self.first_write.is_none() {
@@ -331,20 +332,25 @@ impl<'s> DataAccess<'s> {
         self.source = source;
     }
 
-    /// Holds the lock that keeps a follower from applying entries. `None` releases it.
+    /// Stores the guard of the lock that keeps a follower from applying entries. Passing `None`
+    /// releases the lock.
     #[inline(always)]
     pub fn set_apply_lock(&mut self, lock: Option<RecordsLock>) {
         self.records_lock = lock;
     }
 
     /// Starts executing a request on its worker thread, at the current time. If the request was
-    /// restarted, `tally` holds the events that earlier executions already counted. A write request
-    /// must already have locked its queue.
+    /// restarted, `counted_events` holds the events that earlier executions already counted. A
+    /// write request must already have locked its queue.
     #[inline(always)]
-    pub fn begin_execution(&mut self, database: Database, tally: RequestEventDeduplicator) {
+    pub fn begin_execution(
+        &mut self,
+        database: Database,
+        counted_events: RequestEventDeduplicator,
+    ) {
         self.reader.refresh_time();
         self.select(database);
-        self.tally = tally;
+        self.tally = counted_events;
     }
 
     /// Starts executing a request on a dedicated thread. Its writes go to the queue `private`
@@ -372,17 +378,18 @@ impl<'s> DataAccess<'s> {
     }
 
     /// Starts a script or transaction that can be moved off its worker thread if it turns out to be
-    /// slow. Pass the returned value to [`end_offloadable_transaction`](Self::end_offloadable_transaction).
+    /// slow. Pass the returned value to
+    /// [`end_offloadable_transaction`](Self::end_offloadable_transaction).
     #[inline(always)]
     pub fn begin_offloadable_transaction(&mut self) -> ExecutionThread {
         std::mem::replace(&mut self.thread, ExecutionThread::WorkerInMovableUnit)
     }
 
-    /// Finishes a script or transaction. `outer` is the value returned by
+    /// Finishes a script or transaction. `previous_thread` is the value returned by
     /// [`begin_offloadable_transaction`](Self::begin_offloadable_transaction).
     #[inline(always)]
-    pub fn end_offloadable_transaction(&mut self, outer: ExecutionThread) {
-        self.thread = outer;
+    pub fn end_offloadable_transaction(&mut self, previous_thread: ExecutionThread) {
+        self.thread = previous_thread;
     }
 
     /// Pauses the current request so that blocked commands can run.
@@ -397,14 +404,14 @@ impl<'s> DataAccess<'s> {
         }
     }
 
-    /// Continues a request after the blocked commands have run.
+    /// Resumes a request that was suspended so that blocked commands could run.
     pub fn resume_request(&mut self, request: SuspendedRequest) {
         self.source = request.source;
         self.records_lock = request.records_lock;
     }
 
-    /// Allows subsequent writes to use at least as much of the reserved disk space as `claim`
-    /// permits.
+    /// Gives subsequent writes at least the level of access to reserved disk space that `claim`
+    /// specifies.
     #[inline(always)]
     pub fn allow_reserved_disk_space(&mut self, claim: SpaceClaim) {
         self.least_claim = claim;
@@ -473,7 +480,7 @@ impl<'s> DataAccess<'s> {
         &self.reader
     }
 
-    /// Returns the clock by which commands see keys as expired.
+    /// Returns the clock that commands use to decide whether a key has expired.
     #[inline(always)]
     pub fn clock(&self) -> ReadClock {
         self.clock
@@ -516,7 +523,7 @@ impl<'s> DataAccess<'s> {
         self.thread
     }
 
-    /// Returns the state of the attempt to run without waiting for the disk.
+    /// Returns the state of the request's attempt to run without blocking on disk reads.
     #[inline(always)]
     pub fn non_blocking_attempt(&self) -> &NonBlockingAttempt {
         &self.attempt
@@ -529,7 +536,8 @@ impl<'s> DataAccess<'s> {
         self.tally
     }
 
-    /// Returns what the current command has read from large collections.
+    /// Returns the counters that track how much the current command has read from large
+    /// collections.
     #[inline(always)]
     pub fn element_reads(&self) -> ElementReadCounter {
         self.element_reads

@@ -48,8 +48,8 @@ impl NonBlockingAttempt {
         self.is_running() && CacheMisses::has_recorded_misses()
     }
 
-    /// Ensures that the request may block on the disk. Called before reads that are too numerous to
-    /// repeat after a cache miss.
+    /// Checks that the request is allowed to wait for the disk. Call this before reading so many
+    /// records that retrying the request after each cache miss would be too expensive.
     ///
     /// # Errors
     /// Fails during an attempt. The request is then restarted with blocking reads, on another

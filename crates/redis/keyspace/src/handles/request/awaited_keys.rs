@@ -18,8 +18,8 @@ pub struct AwaitedKeys {
     pub awaited: WaitCondition,
 }
 
-/// Classifies a command's writes, other than key removals, by which blocked clients they could
-/// unblock.
+/// Returns the category of a command's writes, which determines the blocked clients that they could
+/// unblock. Key removals are not considered.
 #[inline]
 pub(crate) fn wake_reason_for_command(spec: &CommandSpec) -> WakeReason {
     if spec.has_property(CommandProperties::ADDS_NO_STREAM_ENTRIES) {

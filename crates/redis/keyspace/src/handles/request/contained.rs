@@ -36,8 +36,8 @@ impl Context<'_, '_> {
         if self.mode == CommandMode::Single {
             self.access.undo_writes();
         }
-        // The reply must not wait for the open batch, which may now be empty and would then never
-        // complete.
+        // Do not make the reply wait for the open batch. That batch may now be empty, and an empty
+        // batch never completes.
         (self.call.depends, self.call.deferred) = (None, None);
         (self.access.change, self.access.refused_write) = (None, None);
         self.access.is_torn = false;

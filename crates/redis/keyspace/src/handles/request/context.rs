@@ -1,5 +1,5 @@
-//! The API through which commands open keys and start long-running work. The rest of it is in
-//! `read` and [`write`](super::write).
+//! The API through which commands open keys and start long-running work. Further methods are
+//! defined in `read` and [`write`](super::write).
 //!
 //! ```text
 //!  read:   uncommitted effects, if the command must see them ─▶ the store
@@ -80,7 +80,7 @@ pub enum CommandMode {
     Transaction,
 }
 
-/// Which writes a command sees.
+/// Determines whether a command can see uncommitted writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Visibility {
     Committed,
@@ -109,9 +109,9 @@ pub type Job = Box<dyn FnOnce(&Data, &mut Reply<'_>) -> CommandResult + Send>;
 /// `J` is the job type. The server uses its own job type, which can access server state as well as
 /// the data.
 pub enum DeferredWork<J = Job> {
-    /// A job has to run on another thread, and writes the reply.
+    /// A job must be run on another thread. That job writes the reply.
     Job(J),
-    /// An asynchronous task is running already, and writes the reply.
+    /// An asynchronous task is already running and will write the reply.
     Task,
     /// The reply is written, but the connection stays blocked until this monotonic time.
     Until(Duration),
@@ -289,7 +289,7 @@ impl<'c, 's> Context<'c, 's> {
     }
 
     /// Like [`key_scope`](Context::key_scope), but for the keys that match `pattern`. A script may
-    /// list keys if the pattern is confined to its own shard, such as `{queue}:*`.
+    /// list keys if its pattern can only match keys in the script's own shard, as with `{queue}:*`.
     pub fn key_scope_for_pattern(&self, pattern: &[u8]) -> Result<KeyScope, CommandError> {
         let flags = self.caller.flags;
         let scope = flags
@@ -362,8 +362,8 @@ impl<'c, 's> Context<'c, 's> {
         CurrentTime { time, deviation: self.data().store.clock().wall_time_offset() }
     }
 
-    /// Locks the command's write queue. The lock is held until the connection's turn on the worker
-    /// ends, or the command locks another queue.
+    /// Locks the command's write queue. The lock is held until the worker finishes serving this
+    /// connection's current requests, or until the command locks another queue.
     #[inline]
     pub(crate) fn queue(&mut self) -> &mut QueueState {
         self.access.lock_queue(self.call.queue_id)
@@ -375,16 +375,18 @@ impl<'c, 's> Context<'c, 's> {
         self.call.add_commit_dependency(batch);
     }
 
-    /// Switches to the write queue of a key that the command's key specifications do not declare. A
-    /// transaction keeps its own queue, and sees only committed writes in the others.
+    /// Switches to the write queue of `key`, for accessing a key that is not declared in the
+    /// command's key specifications. This has no effect in a transaction, which must keep its own
+    /// queue and therefore sees only the committed writes of other queues.
     pub fn switch_to_key_queue(&mut self, key: &[u8]) {
         if self.mode == CommandMode::Single {
             self.call.queue_id = self.access.data.write_queues.queue_for_key(key);
         }
     }
 
-    /// Returns the queues that a keyspace-wide command locks in turn. A transaction must keep its
-    /// own queue locked, so it sees only committed writes in the others.
+    /// Returns the write queues that a keyspace-wide command locks, one after another. A
+    /// transaction cannot release the lock on its own queue, so only that queue is returned for it.
+    /// The transaction therefore does not see uncommitted writes in other queues.
     fn queue_ids(&self) -> QueueIds {
         match self.mode {
             CommandMode::Single => self.access.data.write_queues.queue_ids(),
@@ -411,7 +413,7 @@ impl<'c, 's> Context<'c, 's> {
             .sum()
     }
 
-    /// Returns the number of streams on which a consumer group waits.
+    /// Returns the number of streams on which a consumer group read is blocked.
     pub fn count_streams_with_blocked_groups(&mut self) -> usize {
         self.queue_ids()
             .map(|queue_id| self.access.lock_queue(queue_id).waiters().group_read_key_count())
@@ -431,8 +433,8 @@ impl<'c, 's> Context<'c, 's> {
     }
 
     /// Locks the large collection whose root was just read from `key`, so that the root and its
-    /// elements are consistent. This takes the queue lock, or on a follower requires the records
-    /// lock.
+    /// elements are consistent. This normally takes the write queue's lock. On a follower, the lock
+    /// on the shard's records must be held instead.
     ///
     /// # Errors
     /// Fails on a follower if the records lock is not held yet. The command is then restarted with
@@ -467,25 +469,27 @@ impl<'c, 's> Context<'c, 's> {
 
     // --- Uncommitted writes ---
 
-    /// Returns whether the command sees uncommitted writes. It does not while it holds a follower's
-    /// records lock, because any queued writes there are from an earlier term.
+    /// Returns whether the command sees uncommitted writes. This is false while the command holds
+    /// the records lock on a follower, because any writes in a follower's queue are left over from
+    /// an earlier term.
     #[inline]
     pub fn sees_uncommitted_writes(&self) -> bool {
         self.call.visibility == Visibility::Uncommitted && self.access.records_lock.is_none()
     }
 
-    /// Calls `show` for each uncommitted operation on the command's database, oldest first, and
-    /// holds the reply until the queue's writes commit. With
-    /// [several queues](Context::spans_multiple_queues), wait for the commits instead of calling
-    /// this.
-    pub fn for_each_uncommitted_write(&mut self, mut show: impl FnMut(Operation<'_>)) {
+    /// Calls `visit` for each uncommitted operation on the command's database, oldest first. The
+    /// command's reply is then held back until the queue's writes commit.
+    ///
+    /// A command that spans [several queues](Context::spans_multiple_queues) must not call this. It
+    /// must wait for the writes to commit instead.
+    pub fn for_each_uncommitted_write(&mut self, mut visit: impl FnMut(Operation<'_>)) {
         debug_assert!(!self.spans_multiple_queues(), "a reply depends on batches of one queue");
         let keyspace = self.access.keyspace.number();
         let state = self.queue();
         let newest = state.newest_uncommitted_batch();
         state.for_each_uncommitted_write(|operation| {
             if operation.keyspace == keyspace {
-                show(operation);
+                visit(operation);
             }
         });
         if let Some(newest) = newest {

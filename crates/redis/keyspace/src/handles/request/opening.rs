@@ -41,7 +41,8 @@ fn examine(cx: &Context<'_, '_>, key: &[u8], opening: KeyOpenMode) -> CommandRes
     if is_reserved(key) {
         return Err(RESERVED_KEY_ERROR);
     }
-    // As in Redis, the names of all keys are visible to every user.
+    // Commands that operate on the whole keyspace are exempt, because every user may see the names
+    // of all keys, as in Redis.
     let is_exempt = cx.caller.sender.is_trusted() || cx.spec.is_about_all_keys;
     let user = cx.caller.login.cached_user();
     match is_exempt || user.permits_key_access(cx.spec, key, opening) {

@@ -12,9 +12,9 @@ use crate::handles::access::DataAccess;
 /// Maximum length of an element name to prefetch. Hashing a longer name costs more than the cache
 /// miss.
 const LONGEST_NAME: usize = 256;
-/// Maximum length of a key's record that is read while prefetching. A large collection's metadata
-/// is short, so longer records are of no use, and the client may not even have permission to read
-/// them.
+/// Maximum length of a record that is read while prefetching. Prefetching needs only the root
+/// record of a large collection, which is short. A longer record would be of no use, and the client
+/// may not even have permission to read it.
 const LONGEST_ROOT: u64 = 512;
 
 /// Minimum number of element records for prefetching to pay off. A smaller index already fits into

@@ -19,8 +19,8 @@ use crate::handles::access::{DataAccess, KeyView, is_hidden_by_expiry};
 use crate::handles::copies::copy_within_budget;
 
 impl Context<'_, '_> {
-    /// Calls `take` with the entry of `key`, or returns `None` if the key does not exist. If `take`
-    /// is called twice, its last result is returned.
+    /// Calls `take` with the entry of `key`, or returns `None` if the key does not exist. `take`
+    /// may be called twice, in which case the result of the second call is returned.
     ///
     /// # Errors
     /// Fails if the record cannot be read or access to the key is denied.
@@ -56,29 +56,29 @@ impl Context<'_, '_> {
         self.opened(key, |cx| Ok(cx.find_part(key, Some(part), take)?.flatten()))
     }
 
-    /// Records a keyspace hit or miss, and returns `answer` unchanged.
+    /// Records a keyspace hit or miss, and returns `lookup_result` unchanged.
     #[inline]
     pub(in crate::handles) fn record_hit_or_miss<R>(
         &mut self,
         key: &[u8],
-        answer: Option<R>,
+        lookup_result: Option<R>,
     ) -> Option<R> {
         let is_counted = self.spec.flags.contains(Flags::READONLY) || self.spec.counts_hits;
         if is_counted {
             let is_new = self.access.tally.register_event();
             if is_new {
-                self.access.lookups.record_lookup(&answer);
+                self.access.lookups.record_lookup(&lookup_result);
             }
-            // A restarted script or transaction must publish the miss again, because its earlier
-            // events were discarded.
-            if answer.is_none()
+            // A restarted script or transaction must publish the key miss notification again,
+            // because the notifications from its previous attempt were discarded.
+            if lookup_result.is_none()
                 && self.access.data.enabled_key_events().should_publish(KeyEvents::MISS)
                 && (is_new || self.mode == CommandMode::Transaction)
             {
                 self.access.data.publish_key_miss(self.access.database, key);
             }
         }
-        answer
+        lookup_result
     }
 
     /// Like [`open_for_read`](Context::open_for_read), but does not count a keyspace hit or miss.
@@ -152,7 +152,8 @@ impl Context<'_, '_> {
     /// whole value.
     ///
     /// A key that is being moved is written to its database before it is removed from the staged
-    /// database. Searching in the opposite order therefore always finds it, without a lock.
+    /// database. Searching the staged database first therefore always finds the key, without taking
+    /// a lock.
     #[inline(always)]
     fn find_part<R>(
         &mut self,
@@ -236,9 +237,9 @@ impl Context<'_, '_> {
                         })
                     }),
                     Some(snapshot) => {
-                        // Repeat the read on the live store, which remembers that it has verified
-                        // this record. The next command can then read it without moving to a
-                        // background thread.
+                        // Also perform the read on the live store, so that the store remembers that
+                        // it has verified this record. The next command can then read the record
+                        // without moving to a background thread.
                         part.map(|part| reader.read_partial_value(key, part, |_, _| ()));
                         snapshot.read_entry(keyspace, key, |it| take(it, it.value.len()))
                     }
@@ -255,8 +256,9 @@ impl Context<'_, '_> {
         }
     }
 
-    /// Converts a failed read into a command error, and reports it to the cluster node. A record
-    /// that is merely too long for this thread restarts the request on another one.
+    /// Converts a failed read into a command error, and reports it to the cluster node. If the
+    /// record was merely too long to read on this thread, the returned error restarts the request
+    /// on another thread.
     #[cold]
     pub(crate) fn report_read_error(&self, error: aryavarth::Error) -> CommandError {
         if matches!(error, aryavarth::Error::LongRecord) {
@@ -268,9 +270,9 @@ impl Context<'_, '_> {
         error.into()
     }
 
-    /// Checks that the records of `keys` are readable before a series of writes, which a corrupt
-    /// record could otherwise leave half done. This counts no hits or misses, and leaves permission
-    /// checks to the commands themselves.
+    /// Checks that the records of `keys` are readable. Call this before a series of writes, so that
+    /// a corrupt record cannot make the series fail halfway. The check does not count as a keyspace
+    /// hit or miss, and leaves permission checks to the commands themselves.
     ///
     /// # Errors
     /// Fails if a record cannot be read.
@@ -282,8 +284,8 @@ impl Context<'_, '_> {
     }
 
     /// Returns a copy of the record stored at `key`, whatever its type. For a large collection,
-    /// this is only the metadata that points to its elements, which may be moved to another key but
-    /// must not be duplicated. See also
+    /// this is only the metadata that points to its elements. That metadata may be moved to another
+    /// key but must not be duplicated. See also
     /// [`whole_value`](crate::handles::collections::Collections::whole_value).
     pub(in crate::handles) fn stored_value(
         &mut self,

@@ -122,8 +122,8 @@ impl Context<'_, '_> {
     }
 
     /// Replaces the request that runs when the client is unblocked. Call this after
-    /// [`wait_for_keys`](Context::wait_for_keys) if the original would mean something different by
-    /// then, as `XREAD … $` does.
+    /// [`wait_for_keys`](Context::wait_for_keys) if the original request would have a different
+    /// meaning when run later, as `XREAD … $` would.
     pub fn set_retry_request(&mut self, request: OwnedRequest) {
         if let Some(DeferredWork::Keys(awaited)) = &mut self.call.deferred {
             awaited.request = Some(request);

@@ -4,8 +4,8 @@
 //!  put, remove ─▶ limits ─▶ open batch: the effect, its keyspace events, its description for replicas
 //! ```
 //!
-//! Every write carries its keyspace events, which the handle either chooses itself or receives as
-//! an argument.
+//! Every write is staged together with the keyspace events that it raises. The handle that performs
+//! the write either chooses these events itself or receives them from its caller.
 
 use aryavarth::{KeyspaceNumber, UnixMillis, WriteEffect};
 use aryavarth_acl::KeyOpenMode;
@@ -74,8 +74,8 @@ impl Context<'_, '_> {
             cx.with_reserved_space_for_copy(is_large_single_record(&value), |cx| {
                 // Most keys get an expiration time only once, so a second change suggests that more
                 // will follow. Move the value into separate records, so that later changes do not
-                // have to copy it. Without space for that copy, leave the value where it is, so that
-                // the store can log only the new deadline.
+                // have to copy it. Without space for that copy, leave the value where it is, so
+                // that the store can log only the new deadline.
                 let value = if earlier.is_some() && has_space_to_copy(cx, &value) {
                     cx.collections().move_to_element_records(key, value)?
                 } else {
@@ -128,8 +128,9 @@ impl Context<'_, '_> {
     }
 
     /// Runs `work` atomically, rolling back all its writes if it fails. The open batch cannot be
-    /// proposed in between, so call [`check_all`](crate::handles::batch_limits::BatchLimits::check_writes)
-    /// first when writing long values.
+    /// proposed in between, so call
+    /// [`check_all`](crate::handles::batch_limits::BatchLimits::check_writes) first when writing
+    /// long values.
     pub fn write_atomically<R>(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<R, CommandError>,
@@ -162,7 +163,8 @@ impl Context<'_, '_> {
         if let WriteEffect::Set { value, tag, expires_at } = effect
             && let Some((value, end)) = types::encode_expiring_hash(tag, value, expires_at)
         {
-            // All fields of this hash have deadlines, so its record expires with the last of them.
+            // All fields of this hash have deadlines, so the hash's record expires when the last
+            // field does.
             let effect = WriteEffect::Set { value: &value, tag, expires_at: Some(end) };
             return self.write_record(key, effect, events);
         }
@@ -227,8 +229,8 @@ impl Context<'_, '_> {
         }
 
         debug_assert!(
-            // A shard may be split while a command runs on another thread, in which case its writes
-            // are rejected later.
+            // Skip this check in a sharded cluster, where a split may move the key while the
+            // command runs on another thread. The command's writes are then rejected later.
             self.data().is_sharded()
                 || self.data().write_queues.queue_for_key(key) == self.call.queue_id,
             "the key belongs to the queue of the command"
@@ -238,8 +240,9 @@ impl Context<'_, '_> {
         if self.data().eviction.uses.tracking_mode() == AccessTrackingMode::Counts
             && !self.access.has_looked_up
         {
-            // Under LFU, overwriting a key without reading it counts as an access. Other policies
-            // already treat a newly written key as recent.
+            // Under LFU, overwriting a key without reading it counts as an access. The other
+            // eviction policies do not need this, because they already treat a newly written key as
+            // recently used.
             self.record_key_access(key);
         }
         let notes = self.has_notifications().then(|| self.notes_of_record(key, effect, events));
@@ -303,8 +306,8 @@ impl Context<'_, '_> {
         }
         if state.open_batch_size().0 == 0 {
             // The command changed nothing (for example, `HSET` with the same value), but
-            // notifications are only delivered with a write. Rewrite a metadata record to carry
-            // them.
+            // notifications are only delivered with a write. Rewrite one of the collection's
+            // metadata records, so that the batch has a write to attach them to.
             stage_collection_owner_record(state, id, (keyspace, key));
         }
         state.add_annotations(notes);
@@ -334,7 +337,8 @@ impl Context<'_, '_> {
         match (is_absent, is_removed) {
             (false, _) => self.notes_of(key, events),
             (true, false) => self.notes_of(key, &[&[NEW], events].concat()),
-            // Writing an already expired value becomes a removal, even if the key does not exist.
+            // A write of an already expired value is turned into a removal, even if the key does
+            // not exist. No event is raised for such a key.
             (true, true) => self.notes_of(key, &[]),
         }
     }

@@ -65,15 +65,16 @@ enum Content<R> {
 /// Reads and writes whole values, whether they are stored in one record or many.
 ///
 /// Reads fail like [`Context::open_for_read`], and with `WRONGTYPE` if the key holds an unexpected
-/// type. Writes fail if they exceed the [limits](crate::handles::batch_limits::BatchLimits) of a batch.
+/// type. Writes fail if they exceed the [limits](crate::handles::batch_limits::BatchLimits) of a
+/// batch.
 pub(crate) struct Collections<'h, 'c, 's> {
     pub(in crate::handles) cx: &'h mut Context<'c, 's>,
 }
 
 impl Collections<'_, '_, '_> {
-    /// Looks up the collection at `key`. A small collection's record is passed to `take`, while a
-    /// large collection is locked and its root is returned. If `take` is called twice, its last
-    /// result is used.
+    /// Looks up the collection at `key`. If the collection is small, its record is passed to
+    /// `take`. If it is large, it is locked and its root record is returned. `take` may be called
+    /// twice, in which case the result of the second call is used.
     #[inline]
     pub(in crate::handles) fn find_collection<R>(
         &mut self,
@@ -156,8 +157,9 @@ impl Collections<'_, '_, '_> {
         }
     }
 
-    /// Locks the large collection whose `root` was just read from `key`. If the root may be stale,
-    /// reads the key again, which can yield a different kind of value.
+    /// Locks a large collection. `root` is its metadata record, which was just read from `key`. If
+    /// that record may be stale, the key is read again, so the returned value may be of a different
+    /// kind.
     pub(in crate::handles) fn lock_root(
         &mut self,
         key: &[u8],
@@ -192,8 +194,9 @@ impl Collections<'_, '_, '_> {
         let root = CollectionRoot::from_value(value).ok_or(MALFORMED)?;
         let ValueType::Module(_) = root.value_type else { return self.packed_by_root(root) };
         let header = ModuleValueHeader::from_root(&value.bytes).ok_or(MALFORMED)?;
-        // Budget for the full length, even if few chunks are stored. There will be three copies:
-        // the packed value, the unpacked value and the payload.
+        // Reserve memory for the value's full length, even if only a few of its chunks are stored.
+        // The value will exist in three copies: the packed value, the unpacked value and the
+        // serialized payload.
         self.cx.work_budget().declare_bytes_to_copy(header.body_length)?;
         if !self.cx.access.memory.reserve(3 * header.body_length) {
             return Err(NO_MEMORY);

@@ -1,7 +1,8 @@
 //! Moves a long value out of its key's record when only the key's name or deadline changes.
 //!
-//! Such a change rewrites the whole record and replicates it to every follower. Once the value has
-//! been detached into element records, further changes rewrite only a small root.
+//! Normally, such a change rewrites the whole record and replicates it to every follower. Once the
+//! value has been moved into separate element records, further changes rewrite only the key's small
+//! metadata record.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -17,8 +18,8 @@ use crate::error::CommandError;
 use crate::handles::context::Value;
 use crate::handles::types::open_string::stage_string;
 
-/// When a medium-sized value is copied, it is moved into separate records only once in this many
-/// times. Separate records cost index memory and an extra disk read, so they pay off only for
+/// Only one in this many copies of a medium-sized value causes the value to be moved into separate
+/// records. Separate records cost index memory and an extra disk read, so they pay off only for
 /// frequently copied keys.
 const COPIES_PER_DETACHMENT: u32 = 32;
 
@@ -32,8 +33,8 @@ impl Collections<'_, '_, '_> {
         value: Value,
     ) -> Result<Value, CommandError> {
         let Value { ref bytes, tag, expires_at } = value;
-        // Keep a small hash with expiring fields intact, because its record is used to tell
-        // replicas which fields have expired.
+        // Keep a small hash in a single record if it has expiring fields, because that record is
+        // needed to tell replicas which fields have expired.
         let has_field_deadlines = || !types::field_deadlines(tag, bytes, UnixMillis(0)).is_empty();
         if bytes.len() <= MAX_UNSPLIT_LENGTH || is_root(tag) || has_field_deadlines() {
             return Ok(value);

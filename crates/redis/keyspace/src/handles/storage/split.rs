@@ -51,7 +51,7 @@ const MAX_PORTION_BYTES: u64 = 4 << 20;
 pub(in crate::handles) enum WriteReason {
     /// The value replaces whatever the key held before.
     Whole,
-    /// The value was modified in part, or created by such a modification.
+    /// A command modified part of the value, possibly creating the value in the process.
     Change,
 }
 
@@ -85,7 +85,7 @@ impl RecordSink for WriteAheadSink<'_, '_, '_> {
     }
 }
 
-/// Buffers records for as long as all of them would fit into the open batch.
+/// A sink that buffers records, and fails once they would no longer all fit into the open batch.
 struct SingleBatchSink<'h, 'c, 's> {
     cx: &'h mut Context<'c, 's>,
     records: WriteBatch,
@@ -183,8 +183,8 @@ impl Collections<'_, '_, '_> {
         Ok(root.map(|bytes| Value { bytes, tag: value_type.root_tag(), expires_at: None }))
     }
 
-    /// Returns whether a value should be split into elements. One that is written once and read
-    /// whole is cheapest as a single record.
+    /// Returns whether a value should be split into elements. A value that is written once and
+    /// always read in full is cheapest to store as a single record.
     fn is_worth_splitting(
         &mut self,
         key: &[u8],
@@ -206,8 +206,8 @@ impl Collections<'_, '_, '_> {
         })
     }
 
-    /// Writes all elements into the open batch, provided that this leaves room for `other` more
-    /// bytes.
+    /// Writes all elements into the open batch, provided that the batch still has room for
+    /// additional data afterwards. `other` is the size of that data in bytes.
     fn write_in_one_batch(
         &mut self,
         id: CollectionId,
@@ -224,8 +224,8 @@ impl Collections<'_, '_, '_> {
         root
     }
 
-    /// Returns whether a new collection's elements may be committed in earlier batches than the
-    /// write to its key.
+    /// Returns whether the elements of a new collection may be committed first, in batches that
+    /// precede the one that writes the collection's key.
     fn may_write_ahead(&self) -> bool {
         self.cx.mode == CommandMode::Single && !self.cx.access.has_written
     }

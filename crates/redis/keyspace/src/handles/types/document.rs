@@ -158,8 +158,8 @@ impl<'k> Document<'k> {
 
     /// Replaces the whole document with `text`, which must be compact JSON without duplicate member
     /// names.
-    pub fn replace(&mut self, text: Vec<u8>, written: DocumentWriteKind) {
-        (self.content, self.written) = (Content::Text(Rc::new(text)), Some(written));
+    pub fn replace(&mut self, text: Vec<u8>, write_kind: DocumentWriteKind) {
+        (self.content, self.written) = (Content::Text(Rc::new(text)), Some(write_kind));
     }
 
     /// Removes the key, and publishes `event` if it existed.
@@ -174,8 +174,8 @@ impl<'k> Document<'k> {
         event: &'static str,
     ) -> CommandResult {
         all.retain(|it| it.written.is_some());
-        // Check the total size up front, because after its first write a command can neither move
-        // to another thread nor be denied memory.
+        // Check the total size up front. Once a command has made its first write, it is too late to
+        // move it to another thread or reject it for lack of memory.
         let mut bytes = 0;
         for document in &all {
             document.check_growth(cx)?;
@@ -206,8 +206,8 @@ impl<'k> Document<'k> {
         }
     }
 
-    /// Applies [`check_loadable`] only to growth, so that an oversized document can still be
-    /// reduced.
+    /// Calls [`check_loadable`] only if the document has grown, so that an oversized document can
+    /// still be made smaller.
     fn check_growth(&self, cx: &Context<'_, '_>) -> CommandResult {
         if self.length() > self.stored_length { check_loadable(cx, self.length()) } else { Ok(()) }
     }

@@ -119,9 +119,9 @@ impl ChunkedString {
         elements(cx, self.id).read(key, read)?.transpose()
     }
 
-    /// Calls `take` with each chunk and its byte offset, in order, until it returns a result. The
-    /// search covers the range `bytes`, rounded outwards to storage unit boundaries. Bytes not
-    /// covered by any chunk are zero.
+    /// Calls `take` with each chunk and its byte offset, in order, until `take` returns `Some`. The
+    /// search covers the range `bytes`, extended at both ends to a multiple of the smallest chunk
+    /// size. Bytes not covered by any chunk are zero.
     pub fn find_map_chunks<R>(
         self,
         cx: &mut Context<'_, '_>,
@@ -154,7 +154,8 @@ impl ChunkedString {
         self.walk(cx, at..bytes.end, take)
     }
 
-    /// Like [`find_map_chunks`](ChunkedString::find_map_chunks), but visits only the chunks that start within `bytes`.
+    /// Like [`find_map_chunks`](ChunkedString::find_map_chunks), but visits only the chunks that
+    /// start within `bytes`.
     fn walk<R>(
         self,
         cx: &mut Context<'_, '_>,
@@ -185,8 +186,9 @@ impl ChunkedString {
         Ok(None)
     }
 
-    /// Like [`find_map_chunks`](ChunkedString::find_map_chunks), but visits every chunk and is faster for short ranges.
-    /// If `take` is called twice for a chunk, the second call supersedes the first.
+    /// Like [`find_map_chunks`](ChunkedString::find_map_chunks), but visits every chunk and is
+    /// faster for short ranges. If `take` is called twice for a chunk, the second call supersedes
+    /// the first.
     pub fn for_each_chunk(
         self,
         cx: &mut Context<'_, '_>,

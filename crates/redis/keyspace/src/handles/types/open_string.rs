@@ -28,8 +28,8 @@ use crate::handles::context::Value;
 use crate::handles::copies::copy_within_budget;
 use crate::random::random;
 
-/// Maximum length in bytes to which one update can grow a short or missing string without splitting
-/// it into chunks.
+/// If a single update creates a string or grows a short one beyond this many bytes, the string is
+/// split into chunks.
 const LONGEST_CREATED: usize = 64 << 10;
 /// Strings up to this many bytes are split directly into small chunks on their first in-place
 /// write. If they were split into large chunks, further writes would soon split those again and
@@ -58,8 +58,8 @@ pub(in crate::handles) struct StringEditor {
 enum Content {
     Whole(Vec<u8>),
     Divided(PartiallyLoadedString),
-    /// Bytes were inserted or removed, shifting the rest. `old` holds the contents of the stored
-    /// fragments.
+    /// Bytes were inserted or removed, which shifted the rest of the string. `old` holds the string
+    /// as it is currently stored in its fragments.
     Shifted {
         old: Vec<u8>,
         new: Vec<u8>,
@@ -123,11 +123,11 @@ impl StringEditor {
     }
 
     /// Loads a byte range that the command is going to read or overwrite.
-    pub fn load(&mut self, cx: &mut Context<'_, '_>, bytes: &Range<usize>) -> CommandResult {
+    pub fn load(&mut self, cx: &mut Context<'_, '_>, byte_range: &Range<usize>) -> CommandResult {
         let (Content::Divided(chunks), Some(stored)) = (&mut self.content, self.stored) else {
             return Ok(());
         };
-        stored.for_each_chunk(cx, &chunks.unloaded_range(bytes), |chunk, first| {
+        stored.for_each_chunk(cx, &chunks.unloaded_range(byte_range), |chunk, first| {
             chunks.insert(first, chunk)
         })
     }
@@ -143,32 +143,34 @@ impl StringEditor {
         }
     }
 
-    /// Writes `bytes` at offset `at`, padding with zeros if the string is shorter than that. The
+    /// Writes `bytes` at `offset`, padding with zeros if the string is shorter than that. The
     /// overwritten range must have been loaded.
-    pub fn write(&mut self, at: usize, bytes: &[u8]) {
+    pub fn write(&mut self, offset: usize, bytes: &[u8]) {
         if let Some(written) = self.written.as_mut().filter(|_| !bytes.is_empty()) {
-            written.push(at..at + bytes.len());
+            written.push(offset..offset + bytes.len());
         }
         if let Content::Whole(value) = &self.content {
             // Only `replace_contents` preserves the fragment layout. Any other write replaces
             // it.
             (self.stored, self.fragments) = (None, Vec::new());
-            if self.stored_length > Some(MAX_UNSPLIT_LENGTH) || at + bytes.len() > LONGEST_CREATED {
-                let needs_units = at < value.len() && value.len() <= LONGEST_IN_UNITS;
+            if self.stored_length > Some(MAX_UNSPLIT_LENGTH)
+                || offset + bytes.len() > LONGEST_CREATED
+            {
+                let needs_units = offset < value.len() && value.len() <= LONGEST_IN_UNITS;
                 let length = if needs_units { UNIT } else { EXTENT };
                 self.content = Content::Divided(PartiallyLoadedString::from_bytes(value, length));
             }
         }
         match &mut self.content {
             Content::Whole(value) | Content::Shifted { new: value, .. } => {
-                overwrite(value, at, bytes)
+                overwrite(value, offset, bytes)
             }
-            Content::Divided(chunks) => chunks.write(at, bytes),
+            Content::Divided(chunks) => chunks.write(offset, bytes),
         }
     }
 
-    /// Replaces the contents with a similar string in which many bytes have shifted to other
-    /// offsets.
+    /// Replaces the whole string with `new`. Use this if `new` is similar to the old contents, but
+    /// many of the bytes have moved to different offsets.
     pub fn replace_contents(&mut self, new: Vec<u8>) {
         let old = match &mut self.content {
             Content::Whole(old) | Content::Shifted { old, .. } => std::mem::take(old),
@@ -200,8 +202,8 @@ impl StringEditor {
                 )
             }
             _ => ChangeCommands::partial_update(cx, key, |it| match &self.written {
-                // `SETRANGE` cannot create an empty string, so that case is replicated as a whole
-                // value.
+                // `SETRANGE` cannot create an empty string, so an empty result is replicated by
+                // sending the entire value instead.
                 Some(written) if self.length() > 0 => {
                     for bytes in written {
                         it.set_range(bytes.start, &self.read(bytes.clone()));
@@ -229,8 +231,8 @@ impl StringEditor {
                 self.store_chunks(cx, key, chunks.changed_chunks(), event)
             }
             Content::Divided(chunks) => {
-                // The string may still fit as a single record, because the last record of a batch
-                // has a higher limit.
+                // The changed chunks do not fit into the batch. The whole string may still fit as a
+                // single record, because a batch's last record has a higher size limit.
                 let length = chunks.length();
                 cx.charge_write(length)?;
                 self.load(cx, &(0..length))?;
@@ -256,8 +258,8 @@ impl StringEditor {
         // A string that was written before the store joined a cluster may exceed the limit. It can
         // still change, but not grow.
         let keeps_length = cx.data().cluster.is_some() && Some(length) <= self.stored_length;
-        // Only the changed chunks need room in the batch. Pass the full length only if the string
-        // is too long, so that the check produces the length error.
+        // Only the changed chunks need room in the batch, so normally pass a length of 0. If the
+        // string is too long, pass its full length so that `check_write` reports that error.
         cx.batch_limits()
             .check_write(key, if length > longest && !keeps_length { length } else { 0 })?;
         cx.work_budget().declare_bytes_to_copy(bytes)?;

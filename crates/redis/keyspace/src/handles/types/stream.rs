@@ -63,8 +63,8 @@ const BELOW_LENGTH: CommandError = CommandError::text(
 /// when it becomes empty.
 ///
 /// All methods fail if the store cannot be read, or with `WRONGTYPE` if the key holds another type.
-/// A failed write has no effect. If a `take` callback is called twice, its last result is used.
-/// Each method publishes the keyspace event of the equivalent Redis command.
+/// A failed write has no effect. A method may call its `take` callback twice, in which case the
+/// second result is used. Each method publishes the keyspace event of the equivalent Redis command.
 pub struct StreamHandle<'h, 'c, 's> {
     pub(in crate::handles) cx: &'h mut Context<'c, 's>,
     pub(in crate::handles) key: &'h [u8],
@@ -175,8 +175,9 @@ impl<'c, 's> StreamHandle<'_, 'c, 's> {
             CollectionLookup::Large(root) => {
                 let state = read_stream_metadata(self.cx, root.id)?;
                 let mut elements = Elements::open_stream(self.cx, root.id);
-                // Check cheaply first, because job queues trim after every job and usually remove
-                // nothing.
+                // First do a cheap check for whether anything could be trimmed. Applications that
+                // use a stream as a job queue trim it after every job, and usually nothing is
+                // removed.
                 trim::may_trim(&mut elements, trim, policy, state.count())?
                     .then(|| StreamEditor::from_metadata(root, state).into_writable(self.cx))
             }
@@ -190,9 +191,9 @@ impl<'c, 's> StreamHandle<'_, 'c, 's> {
         Ok(trimmed)
     }
 
-    /// Sets the stream's last ID and counters, as `XSETID` does. `None` and `0-0` leave the
-    /// respective counter unchanged. Fails if the stream does not exist or a value is too low for
-    /// its entries.
+    /// Sets the stream's last ID and counters, as `XSETID` does. Passing `None` for `entries_added`
+    /// or `0-0` for `max_deleted_id` leaves that counter unchanged. Fails if the stream does not
+    /// exist, or if a new value is too low to be consistent with the stream's entries.
     pub fn set_last_id(
         &mut self,
         last_id: StreamId,
@@ -205,8 +206,8 @@ impl<'c, 's> StreamHandle<'_, 'c, 's> {
         if stream.last().is_some_and(|entry| last_id < entry.id) {
             return Err(BELOW_LAST);
         }
-        // Trusted senders skip these checks, because a restored payload can give a stream arbitrary
-        // counters, which a backup must be able to reproduce.
+        // Skip these checks for trusted senders. A restored payload can give a stream arbitrary
+        // counters, and replaying a backup must be able to reproduce them.
         let is_replayed = self.cx.caller.sender.is_trusted();
         if last_id < stream.max_deleted_id && !is_replayed {
             return Err(BELOW_DELETED);
@@ -220,8 +221,8 @@ impl<'c, 's> StreamHandle<'_, 'c, 's> {
             stream.max_deleted_id = max_deleted_id;
         }
         if let Some(id) = found.id() {
-            // Invalidate the cached IDs of the start of the stream, because new entries may now
-            // have lower IDs.
+            // Invalidate the cached first piece and first block of the stream, because new entries
+            // may now get lower IDs.
             Elements::open_stream(self.cx, id)
                 .update_summary(|it| (it.first_piece, it.first_block) = (None, None))?;
         }
@@ -264,8 +265,8 @@ impl<'c, 's> StreamHandle<'_, 'c, 's> {
     }
 }
 
-/// Returns the ID for a new entry, and loads the stream's last record of entries so that the new
-/// one can be appended to it.
+/// Returns the ID for a new entry. Also loads the record that holds the stream's newest entries, so
+/// that the new entry can be appended to that record.
 fn next_id(
     cx: &mut Context<'_, '_>,
     found: &mut StreamEditor,

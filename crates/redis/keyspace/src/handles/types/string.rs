@@ -115,8 +115,8 @@ impl StringHandle<'_, '_, '_> {
             CollectionLookup::Missing => None,
             CollectionLookup::Small(found) => Some(found),
             CollectionLookup::Large(root) => {
-                // Reading one byte more than the longest valid number is enough to reject a longer
-                // string.
+                // Read only one byte more than the length of the longest valid number. That is
+                // enough to detect that the string is too long.
                 let start = ChunkedString::open(self.cx, root.id)?
                     .read(self.cx, &(0..MAX_FLOAT_TEXT_LENGTH + 1))?;
                 Some((parse(&start), root.expires_at))
@@ -145,9 +145,9 @@ impl StringHandle<'_, '_, '_> {
         }
     }
 
-    /// Like [`read_range`](StringHandle::read_range), but only for a single-record string, which
-    /// the store may read partially. `take` also receives the full length, and a hit is counted
-    /// only if it returns `Some`.
+    /// Like [`read_range`](StringHandle::read_range), but only for a string stored in a single
+    /// record. The store may read just the requested part of that record. `take` also receives the
+    /// string's full length. The lookup counts as a keyspace hit only if `take` returns `Some`.
     #[inline]
     fn part_of_record<R>(
         &mut self,
@@ -323,8 +323,8 @@ impl StringHandle<'_, '_, '_> {
         Ok(result)
     }
 
-    /// Gives `look` random read access to the string, for callers whose later reads depend on
-    /// earlier ones.
+    /// Calls `look` with an accessor that can read any part of the string. This is for callers that
+    /// decide what to read next based on what they have already read.
     pub fn with_random_access<R>(
         &mut self,
         look: impl FnOnce(&mut StringAccessor<'_, '_, '_>) -> Result<R, CommandError>,
@@ -473,10 +473,10 @@ impl StringAccessor<'_, '_, '_> {
         Ok(self.string.read(bytes))
     }
 
-    /// Writes `bytes` at offset `at`, padding with zeros if the string is shorter than that.
-    pub fn write(&mut self, at: usize, bytes: &[u8]) -> CommandResult {
-        self.string.load(self.cx, &(at..at + bytes.len()))?;
-        self.string.write(at, bytes);
+    /// Writes `bytes` at `offset`, padding with zeros if the string is shorter than that.
+    pub fn write(&mut self, offset: usize, bytes: &[u8]) -> CommandResult {
+        self.string.load(self.cx, &(offset..offset + bytes.len()))?;
+        self.string.write(offset, bytes);
         self.cx.charge_write(self.string.changed_bytes())
     }
 }

@@ -35,8 +35,9 @@ use crate::random::random;
 
 /// Number of accesses to a module value's body after which a command moves off its worker thread.
 const ACCESSES_ON_WORKER: u32 = 100_000;
-/// Maximum number of accesses to a module value's body in one command. The limit is needed because
-/// the client controls this number through the value's state and the arguments.
+/// Maximum number of accesses to a module value's body in one command. A limit is needed because
+/// the number of accesses depends on the value's state and the command's arguments, both of which
+/// the client controls.
 const MAX_ACCESSES: u32 = 100_000_000;
 
 const TOO_MANY_ACCESSES: CommandError = CommandError::limit(
@@ -55,7 +56,7 @@ pub struct ModuleValueHandle<'h, 'c, 's, T> {
     body: BodyChunkCache,
     /// The collection ID of the value's body, or `None` if it is not stored in chunks.
     id: Option<CollectionId>,
-    /// The length of the body in the store.
+    /// The length of the module value's body as it is currently stored.
     stored_length: usize,
     accesses: u32,
     state: PhantomData<T>,
@@ -91,36 +92,38 @@ impl<'h, 'c, 's, T: DataType> ModuleValueHandle<'h, 'c, 's, T> {
     }
 
     /// Returns a copy of `length` bytes of the body, charging it to the client memory budget.
-    pub fn read_bytes(&mut self, at: usize, length: usize) -> Result<Vec<u8>, CommandError> {
+    pub fn read_bytes(&mut self, offset: usize, length: usize) -> Result<Vec<u8>, CommandError> {
         self.cx.work_budget().declare_bytes_to_copy(length)?;
         self.cx.reserve_memory(length)?;
         let mut bytes = vec![0; length];
-        self.read(at, &mut bytes).map(|()| bytes)
+        self.read(offset, &mut bytes).map(|()| bytes)
     }
 
     /// Returns whether the command is being replayed from a primary or a file. Redis modules
-    /// propagate some failed commands too, and replying with an error would abort the load.
+    /// propagate some commands even if they failed. When such a command is replayed it must not
+    /// return an error, which would abort the load.
     pub fn is_replaying(&self) -> bool {
         self.cx.caller.sender.is_trusted()
     }
 
-    /// Writes the state and any changes to the body, and publishes `event`. The key keeps its
-    /// deadline, and replicas and the change stream receive the whole value. Nothing is written on
-    /// failure.
+    /// Writes the module value's state and any changes to its body, and publishes `event`. The key
+    /// keeps its deadline, and replicas and the change stream receive the whole value. Nothing is
+    /// written on failure.
     pub fn save(self, state: &T, event: &'static str) -> CommandResult {
         self.store(state, event, ChangeCommands::UNDESCRIBED)
     }
 
     /// Like [`save`](ModuleValueHandle::save), but sends the commands from `describe` to replicas
-    /// and the change stream. They must be deterministic and must not fail.
+    /// and the change stream. These commands must be deterministic and must not fail.
     pub fn save_and_replicate_as(
         self,
         state: &T,
         event: &'static str,
         describe: impl FnOnce() -> Vec<Command>,
     ) -> CommandResult {
-        // A replica that lacks the module would ignore module commands. Send them only if this
-        // server can recognize them in the replication stream.
+        // A replica that lacks the module would ignore module commands, so this server must be able
+        // to recognize those commands in the replication stream. If it cannot, replicate the whole
+        // value instead.
         if !self.cx.spec.has_property(CommandProperties::REPLICATES_AS_MODULE) {
             return self.save(state, event);
         }
@@ -148,7 +151,8 @@ impl<'h, 'c, 's, T: DataType> ModuleValueHandle<'h, 'c, 's, T> {
         let header = ModuleValueHeader { module_type: ModuleType::of::<T>(), body_length, state };
         let events = [(KeyEvents::MODULE, event)];
         if id.is_some() || body_length > MAX_INLINE_BODY_LENGTH {
-            // `RESTORE` in a transaction may have left a long value in one record.
+            // A long value is normally split into chunks, but `RESTORE` inside a transaction may
+            // have stored it as a single record.
             let may_stay_packed = id.is_none() && stored_length > MAX_INLINE_BODY_LENGTH;
             let has_root = id.is_some();
             let id = id.unwrap_or_else(|| CollectionId::new(Slot::for_key(key), random()));

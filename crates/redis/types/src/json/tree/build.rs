@@ -14,8 +14,8 @@ use crate::types::ValueSplitOutcome;
 
 /// Maximum length in bytes of a value that is stored inline in its parent's leaf.
 pub(super) const MAX_INLINE_VALUE_LENGTH: usize = 384;
-/// Length in bytes of the pieces of a long string. They can be large because no command modifies
-/// the middle of a string.
+/// A long string is stored in pieces of this many bytes. The pieces can be large because no command
+/// modifies the middle of a string.
 pub(super) const STRING_PIECE_BYTES: usize = 8 << 10;
 
 /// An entry for an object's name index: the name's hash, the name, and the member's key in the

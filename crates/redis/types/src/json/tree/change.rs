@@ -12,8 +12,8 @@ use super::{JsonNodeSink, JsonNodeSource, MAX_DEPTH, MalformedNode, Tree, scan};
 use crate::packing::write_varint;
 
 impl<N: JsonNodeSource + JsonNodeSink> Tree<N> {
-    /// Replaces a container's contents with `text`, keeping its top node number so that references
-    /// to it stay valid.
+    /// Replaces a container's contents with `text`. The container's top node keeps its number, so
+    /// that references to the container stay valid.
     pub(super) fn rebuild(
         &mut self,
         container: &Container,

@@ -12,8 +12,8 @@ use crate::elements::{self, CollectionInconsistency};
 use crate::json::compact;
 
 impl DocumentAssembler {
-    /// Checks the whole document for consistency. The nodes of the name indexes must have been
-    /// added too.
+    /// Checks the whole document for consistency. The caller must have added all nodes, including
+    /// those that index object members by name.
     pub(crate) fn check_consistency(&mut self) -> Result<(), CollectionInconsistency> {
         let is_json = self.assemble_json().is_ok_and(|text| compact::from_text(&text).is_some());
         elements::ensure_consistent(is_json, "its nodes do not form a document")?;

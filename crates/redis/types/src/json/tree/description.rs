@@ -28,10 +28,10 @@ pub struct JsonChangeCommands<'k> {
 }
 
 impl<'k> JsonChangeCommands<'k> {
-    /// Starts recording the changes to `key`. The commands are discarded if they exceed `room`
+    /// Starts recording the changes to `key`. The commands are discarded if they exceed `max_bytes`
     /// bytes in total.
-    pub fn new(key: &'k [u8], room: usize) -> JsonChangeCommands<'k> {
-        JsonChangeCommands { key, commands: (room > 0).then(Vec::new), room }
+    pub fn new(key: &'k [u8], max_bytes: usize) -> JsonChangeCommands<'k> {
+        JsonChangeCommands { key, commands: (max_bytes > 0).then(Vec::new), room: max_bytes }
     }
 
     pub(super) fn record_change(

@@ -1,6 +1,6 @@
-//! Applies a command's changes to a JSON tree. The command works on the text of an excerpt of the
-//! document, and this module diffs that text before and after the command and writes only what
-//! changed.
+//! Applies a command's changes to a JSON tree. A command edits the JSON text of just the part of
+//! the document that it needs. This module compares the old and new text, and writes only the
+//! differences.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -12,8 +12,8 @@ use super::{
     MalformedNode, Tree, scan,
 };
 
-/// A container is rebuilt instead of patched if its number of changes exceeds both this value and
-/// one per `BYTES_OF_CHANGE` bytes of text.
+/// A container is rebuilt instead of patched if it has more than this many changes, and also
+/// averages more than one change per `BYTES_OF_CHANGE` bytes of text.
 const MANY_CHANGES: usize = 16;
 const BYTES_OF_CHANGE: usize = 128;
 /// Maximum number of array items in one generated `JSON.ARRINSERT` command.
@@ -217,8 +217,8 @@ impl<'t, N: JsonNodeSource + JsonNodeSink> Difference<'_, '_, 't, N> {
             self.describe("JSON.SET", JsonPathSegment::Member(name.into()), &[value]);
             self.tree.add_member(&mut object, name, value)?;
         }
-        // Remove members last, because a replica would delete the key if its root were temporarily
-        // empty.
+        // Remove members last, because a replica would delete the key if the document's root object
+        // became empty, even temporarily.
         for name in removed {
             self.describe("JSON.DEL", JsonPathSegment::Member(name.into()), &[]);
             self.tree.remove_member(&mut object, name)?;

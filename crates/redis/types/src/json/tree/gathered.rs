@@ -15,7 +15,8 @@ pub struct DocumentAssembler {
 }
 
 impl DocumentAssembler {
-    /// Returns the key range to scan for the nodes that [`text`](DocumentAssembler::assemble_json) needs.
+    /// Returns the key range that holds the nodes needed by
+    /// [`assemble_json`](DocumentAssembler::assemble_json).
     pub fn text_key_range(id: CollectionId) -> Range<Vec<u8>> {
         id.element_key(CollectionPart::Nodes, &[])
             ..id.element_key(CollectionPart::Nodes, NodeNumber::END_OF_TEXT)

@@ -47,7 +47,8 @@ use crate::module::{DataType, ModuleValueHeader};
 use crate::packing::{read_varint, write_varint};
 use crate::types::{ModuleType, is_module, is_root};
 
-/// Maximum nesting depth of containers: 127 arrays or objects plus one string.
+/// Maximum nesting depth of containers. A string can be a container too, so this allows 127 nested
+/// arrays or objects with a string at the innermost level.
 const MAX_DEPTH: usize = 128;
 
 /// The error for a document node that is missing or violates the format.

@@ -97,14 +97,15 @@ impl ContainerKind {
         text.push(self.delimiters()[1]);
     }
 
-    /// Returns whether this kind's entries are comma-terminated JSON values, as in arrays and
-    /// objects.
+    /// Returns whether the container is an array or an object, whose entries are stored as
+    /// comma-terminated JSON values.
     pub(super) fn is_array_or_object(self) -> bool {
         matches!(self, ContainerKind::Array | ContainerKind::Object)
     }
 
-    /// Returns the target size of a new node, which may grow by a quarter before it
-    /// is split. The sizes keep a leaf, its ancestors and the root record below 1 KiB in total.
+    /// Returns the target size of a new node, which may grow by a quarter before it is split. The
+    /// sizes are chosen so that a leaf, its ancestors and the root record together take less than 1
+    /// KiB.
     pub(super) fn capacity(self, height: u8) -> usize {
         match (self, height) {
             (ContainerKind::Names, 0) => 128,
@@ -134,7 +135,8 @@ impl Container {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct NodeEntry<'t> {
-    /// The entry's B-tree key. In an array it is an item count instead, which is 1 in a leaf.
+    /// The entry's B-tree key. For an array, this field instead holds the number of items under the
+    /// entry, which is 1 for a leaf entry.
     pub key: u64,
     /// The entry's contents in a leaf node. Empty in a branch node.
     pub text: &'t [u8],
@@ -230,8 +232,8 @@ impl<'b> Node<'b> {
         require_well_formed(text.is_empty()).map(|()| entries)
     }
 
-    /// Returns the position of `key` among the entries, and the key to search for in that child.
-    /// For an array, `key` is an item index.
+    /// Returns the position of `key` among the entries, and the key to search for in the child at
+    /// that position. For an array, `key` is an item index.
     pub fn locate_key(&self, entries: &[NodeEntry<'_>], mut key: u64) -> (usize, u64) {
         let at = match (self.kind, self.height) {
             (ContainerKind::Array, 0) => entries.len().min(key as usize),
@@ -253,7 +255,8 @@ impl<'b> Node<'b> {
         let mut share = match (self.kind, self.container) {
             (ContainerKind::Names, _) => return Ok(0),
             (_, None) => 0,
-            // The closing bracket replaces the last comma.
+            // Count the two delimiters. A non-empty array or object needs one byte less, because
+            // its closing bracket replaces the comma after its last item.
             (kind, Some(_)) => 2 - usize::from(kind.is_array_or_object() && !self.table.is_empty()),
         };
         let mut rest = self.text;
@@ -314,8 +317,8 @@ pub(super) fn hash_member_name(name: &[u8]) -> u64 {
     xxh3_64(name) >> 40
 }
 
-pub(super) fn require_well_formed(holds: bool) -> Result<(), MalformedNode> {
-    holds.then_some(()).ok_or(MalformedNode)
+pub(super) fn require_well_formed(is_well_formed: bool) -> Result<(), MalformedNode> {
+    is_well_formed.then_some(()).ok_or(MalformedNode)
 }
 
 pub(crate) fn is_valid_element(suffix: &[u8], value: &[u8]) -> bool {

@@ -22,8 +22,8 @@ pub(super) type OwnedEntry = (u64, Vec<u8>);
 type Visit<'v, N, E> = dyn FnMut(&mut Tree<N>, &Node<'_>) -> Result<(), E> + 'v;
 
 impl<N: JsonNodeSource> Tree<N> {
-    pub fn read_container(&mut self, top: NodeNumber) -> Result<Container, N::Error> {
-        Ok(Node::parse(top, &self.nodes.read(top)?)?.container.ok_or(MalformedNode)?)
+    pub fn read_container(&mut self, root_node: NodeNumber) -> Result<Container, N::Error> {
+        Ok(Node::parse(root_node, &self.nodes.read(root_node)?)?.container.ok_or(MalformedNode)?)
     }
 
     pub fn read_member(
@@ -179,8 +179,12 @@ impl<N: JsonNodeSource> Tree<N> {
     }
 
     /// Returns the text of the entry with this key. The container must not be an array.
-    pub(super) fn get(&mut self, top: NodeNumber, key: u64) -> Result<Option<Vec<u8>>, N::Error> {
-        self.read_leaf(top, key, |from| {
+    pub(super) fn get(
+        &mut self,
+        root_node: NodeNumber,
+        key: u64,
+    ) -> Result<Option<Vec<u8>>, N::Error> {
+        self.read_leaf(root_node, key, |from| {
             from.first().filter(|it| it.key == key).map(|it| it.text.to_vec())
         })
     }

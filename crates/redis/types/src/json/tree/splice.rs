@@ -76,8 +76,8 @@ impl<N: JsonNodeSink> Tree<N> {
         Ok(())
     }
 
-    /// Writes `entries` into non-top nodes that replace `old`, and returns the links to store in
-    /// their parent.
+    /// Writes `entries` to one or more nodes below the container's top node, replacing the node
+    /// `old`. Returns the links to the written nodes, which belong in their parent.
     pub(super) fn write_tree_level(
         &mut self,
         (kind, height): (ContainerKind, u8),

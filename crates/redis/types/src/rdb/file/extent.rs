@@ -47,9 +47,9 @@ const GROUPS_3: LayoutPart = Each(&[Text, N, N, N, PENDING, ACTIVE_CONSUMERS]);
 const GROUPS_4: LayoutPart = Each(&[Text, N, N, N, PENDING, ACTIVE_CONSUMERS, Each(&[RAW_ID])]);
 const PRODUCERS: LayoutPart = Each(&[Text, Each(&[Text, N, N])]);
 
-/// Returns the layout of the RDB type `number`, or `None` if the type is unknown.
-pub(super) fn layout_for_type(number: u8) -> Option<&'static [LayoutPart]> {
-    Some(match number {
+/// Returns the layout of the RDB type `rdb_type`, or `None` if the type is unknown.
+pub(super) fn layout_for_type(rdb_type: u8) -> Option<&'static [LayoutPart]> {
+    Some(match rdb_type {
         kind::STRING
         | kind::HASH_ZIPMAP
         | kind::LIST_ZIPLIST

@@ -9,9 +9,10 @@ use super::RdbError;
 use crate::rdb::crc64;
 use crate::rdb::string::{Reader, StringEncoding};
 
-/// Maximum capacity of the buffer that is reused for the next value, in bytes.
+/// Before the capture buffer is reused for the next value, its capacity is reduced to at most this
+/// many bytes.
 const SPARE_CAPACITY: usize = 1 << 20;
-/// Maximum length of an encoded length, in bytes.
+/// Maximum size of an encoded length field, in bytes.
 const LONGEST_LENGTH: usize = 9;
 
 pub(super) struct RdbInput<R> {
@@ -25,8 +26,8 @@ pub(super) struct RdbInput<R> {
 }
 
 impl<R: BufRead> RdbInput<R> {
-    pub(super) fn new(from: R) -> RdbInput<R> {
-        RdbInput { from, offset: 0, checksum: 0, kept: Vec::new(), room: None }
+    pub(super) fn new(source: R) -> RdbInput<R> {
+        RdbInput { from: source, offset: 0, checksum: 0, kept: Vec::new(), room: None }
     }
 
     pub(super) fn into_inner(self) -> R {
@@ -43,12 +44,12 @@ impl<R: BufRead> RdbInput<R> {
         self.checksum
     }
 
-    /// Starts capturing up to `longest` bytes of input, to be retrieved with
+    /// Starts capturing up to `max_bytes` bytes of input, to be retrieved with
     /// [`finish_capture`](RdbInput::finish_capture).
-    pub(super) fn start_capture(&mut self, longest: usize) {
+    pub(super) fn start_capture(&mut self, max_bytes: usize) {
         self.kept.clear();
         self.kept.shrink_to(SPARE_CAPACITY);
-        self.room = Some(longest);
+        self.room = Some(max_bytes);
     }
 
     /// Inserts `bytes` at the front of the capture buffer.

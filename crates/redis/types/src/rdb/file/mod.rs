@@ -161,9 +161,9 @@ impl RdbValue {
     }
 }
 
-/// Returns whether `start`, the first bytes of a file, is an RDB header.
-pub fn is_rdb_file(start: &[u8]) -> bool {
-    dialect(start).is_some()
+/// Returns whether the first bytes of a file are an RDB header.
+pub fn is_rdb_file(first_bytes: &[u8]) -> bool {
+    dialect(first_bytes).is_some()
 }
 
 /// Parses the dialect and version from the first bytes of an RDB file. Types and opcodes have the
@@ -191,8 +191,8 @@ pub struct RdbReader<R> {
     memory: u64,
     role: Role,
     stream_database: u64,
-    /// Number of keys seen with module metadata, which are reported as one item at the end of the
-    /// file.
+    /// Number of keys read so far that have module metadata. These keys are reported together, as a
+    /// single item, when the end of the file is reached.
     keys_with_metadata: u64,
     /// The raw data written by the search module, if it was the most recent module data in the
     /// file.
@@ -217,18 +217,19 @@ enum Role {
     /// The file is read on its own. An AOF base file is rejected, because its later writes would be
     /// lost.
     Alone,
-    /// The file is the base of an append-only file, whose later writes the caller reads.
+    /// The file is the base file of an AOF. The caller is responsible for reading the writes that
+    /// follow it.
     Base,
 }
 
 impl<R: BufRead> RdbReader<R> {
-    /// Opens an RDB file and reads its header. Values that occupy more than `longest` bytes in the
-    /// file are reported as [`TooLong`](RdbValue::TooLong).
+    /// Opens an RDB file and reads its header. Values that occupy more than `max_length` bytes in
+    /// the file are reported as [`TooLong`](RdbValue::TooLong).
     ///
     /// # Errors
     /// Returns an [`RdbError`] if the header is unreadable or is not an RDB header.
-    pub fn open(from: R, longest: usize) -> Result<RdbReader<R>, RdbError> {
-        let mut input = RdbInput::new(from);
+    pub fn open(source: R, max_length: usize) -> Result<RdbReader<R>, RdbError> {
+        let mut input = RdbInput::new(source);
         let header = input.read_array::<HEADER>()?;
         let (dialect, version) = dialect(&header).ok_or(RdbError::Foreign)?;
         let has_checksum = version >= FIRST_WITH_CHECKSUM;
@@ -236,7 +237,7 @@ impl<R: BufRead> RdbReader<R> {
             input,
             dialect,
             has_checksum,
-            longest,
+            longest: max_length,
             memory: u64::MAX,
             role: Role::Alone,
             stream_database: 0,
@@ -258,16 +259,16 @@ impl<R: BufRead> RdbReader<R> {
     ///
     /// # Errors
     /// Returns an [`RdbError`] if the header is unreadable or is not an RDB header.
-    pub fn open_aof_base(from: R, longest: usize) -> Result<RdbReader<R>, RdbError> {
-        Ok(RdbReader { role: Role::Base, ..RdbReader::open(from, longest)? })
+    pub fn open_aof_base(source: R, max_length: usize) -> Result<RdbReader<R>, RdbError> {
+        Ok(RdbReader { role: Role::Base, ..RdbReader::open(source, max_length)? })
     }
 
-    /// Reports values that need more than `memory` bytes when decoded as
-    /// [`TooLong`](RdbValue::TooLong). Compressed elements can expand to 2,000 times their size in
-    /// the file.
-    pub fn with_memory_limit(self, memory: u64) -> RdbReader<R> {
-        let longest = self.longest.min(usize::try_from(memory).unwrap_or(usize::MAX));
-        RdbReader { memory, longest, ..self }
+    /// Makes the reader report a value as [`TooLong`](RdbValue::TooLong) if decoding it would need
+    /// more than `max_bytes` bytes. The limit is needed because compressed elements can expand to
+    /// 2,000 times their size in the file.
+    pub fn with_memory_limit(self, max_bytes: u64) -> RdbReader<R> {
+        let longest = self.longest.min(usize::try_from(max_bytes).unwrap_or(usize::MAX));
+        RdbReader { memory: max_bytes, longest, ..self }
     }
 
     /// Makes the reader return oversized collections and strings in pieces, using
@@ -295,9 +296,9 @@ impl<R: BufRead> RdbReader<R> {
         self.stream_database
     }
 
-    /// Returns the names and other strings in the unsupported
-    /// [search indexes](UnsupportedRdbData::SearchIndexes) just read, or `None` if they are too
-    /// long. Their order and meaning depend on the Redis release.
+    /// Returns the names and other strings found in the most recently read unsupported [search
+    /// indexes](UnsupportedRdbData::SearchIndexes), or `None` if that data is too large. The order
+    /// and meaning of the strings depend on the Redis release.
     pub fn unsupported_index_strings(&self) -> Option<BTreeSet<Vec<u8>>> {
         let mut room = MAX_SEARCH_DATA;
         let mut take = |bytes| room.checked_sub(bytes).map(|left| room = left).is_some();
@@ -412,7 +413,8 @@ impl<R: BufRead> RdbReader<R> {
         Ok(outline.has_content.then(|| UnsupportedRdbData::for_module(id, outline.first_number)))
     }
 
-    /// Reports any accumulated count of unsupported data, and then verifies the checksum.
+    /// Verifies the checksum at the end of the file. If any keys had unsupported metadata, the
+    /// first call returns an item with their count instead.
     fn read_end(&mut self) -> Result<Option<RdbItem>, RdbError> {
         if let keys @ 1.. = std::mem::take(&mut self.keys_with_metadata) {
             return Ok(Some(RdbItem::Unsupported(UnsupportedRdbData::KeyMetadata(keys))));
@@ -466,7 +468,7 @@ impl<R: BufRead> RdbReader<R> {
         })
     }
 
-    /// Parses and validates the value whose bytes the input has captured.
+    /// Parses and validates a value from the bytes in the input's capture buffer.
     fn kept_value(&mut self, parse: impl FnOnce(&mut Reader<'_>) -> Option<Object>) -> RdbValue {
         let limits = (self.longest, self.memory);
         parse_kept(&mut self.input, limits, parse).map_or_else(RdbValue::from, RdbValue::validated)
@@ -499,8 +501,8 @@ impl<R: BufRead> RdbReader<R> {
             let offset = self.input.offset();
             return match self.input.read_byte() {
                 Err(RdbError::Truncated { .. }) => Ok(()),
-                // Trailing bytes mean that the file does have a checksum, so its version number
-                // must be corrupt.
+                // According to its version number, the file has no checksum. Trailing bytes mean
+                // that it does have one, so the version number must be corrupt.
                 Ok(_) => Err(RdbError::Corrupt { offset }),
                 Err(error) => Err(error),
             };

@@ -11,9 +11,10 @@ use crate::rdb::string::Reader;
 /// A summary of module data that can be determined without understanding its format.
 #[derive(Default)]
 pub(super) struct ModuleDataSummary {
-    /// The first field of the data, if it is an integer.
+    /// The first field of the module's data, if that field is an integer.
     pub first_number: Option<u64>,
-    /// Whether any field differs from the integer 0. A module with no data writes only zero counts.
+    /// Whether any field is something other than the integer 0. A module that has no data writes
+    /// nothing but counts of zero.
     pub has_content: bool,
 }
 

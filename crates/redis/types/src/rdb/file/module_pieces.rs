@@ -6,9 +6,10 @@
 //!  pieces   Entry: creates the key │ More: fills the body │ … │ More: the deadline of the key
 //! ```
 //!
-//! The command that creates the key needs all numbers, but the file interleaves them with the
-//! strings of the body. So once a value is too long to be read whole, its remaining strings go to a
-//! temporary file. The type then parses the other fields, and the body is read back piece by piece.
+//! The command that creates the key needs all of the value's numeric fields, but the file
+//! interleaves them with the strings that make up the body. If a value is too long to be read
+//! whole, its remaining strings are therefore written to a temporary file. The module type then
+//! parses the other fields, and the body is read back piece by piece.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;
@@ -29,7 +30,7 @@ pub(super) struct RemainingModuleBody {
     key: Vec<u8>,
     expires_at: Option<u64>,
     loader: ChunkLoader,
-    /// The remaining range of each [`ModuleField::Body`].
+    /// For each [`ModuleField::Body`], the byte range that has not been read yet.
     ranges: VecDeque<Range<usize>>,
     bytes: Box<dyn Read + Send>,
 }
@@ -132,7 +133,8 @@ impl<R: BufRead> RdbReader<R> {
         })
     }
 
-    /// Reads all fields of a value. After [`Unparsed`], the input is at the start of a field.
+    /// Reads all fields of a module value. If this returns [`Unparsed`], the input is left
+    /// positioned at the start of a field.
     fn read_fields(&mut self) -> Result<Result<Fields, Unparsed>, RdbError> {
         let mut fields = Fields::default();
         while fields.encoded.len() <= self.longest {

@@ -27,8 +27,8 @@ const ELEMENT_MEMORY: u64 = 256;
 /// ordinary write, so it must fit in one batch.
 const LATER: ChunkLimits = ChunkLimits { bytes: 1 << 20, elements: 1000 };
 
-/// The byte and element limits of a piece, which ends with the first element that reaches either
-/// one.
+/// The size limits for one piece of a collection, in bytes and in elements. A piece ends as soon as
+/// it reaches either limit.
 #[derive(Clone, Copy)]
 pub(super) struct ChunkLimits {
     pub bytes: u64,
@@ -126,8 +126,8 @@ impl<R: BufRead> RdbReader<R> {
             self.rest = Some(rest);
             return Ok(entry);
         }
-        // If the first piece is empty but more elements follow, report the value as malformed.
-        // Callers silently skip values that are reported as empty.
+        // If the first piece is empty but more elements follow, report the value as malformed
+        // rather than empty, because callers silently skip empty values.
         let is_empty_start =
             rest.count > 0 && value == RdbValue::Invalid(ValueValidationError::Empty);
         let value = if is_empty_start { RdbValue::Malformed } else { value };
@@ -137,8 +137,8 @@ impl<R: BufRead> RdbReader<R> {
     }
 }
 
-/// Advances past one piece of elements, subtracts their number from `left`, and returns that
-/// number.
+/// Advances `input` past one chunk of elements. Returns the number of elements in the chunk, and
+/// subtracts that number from `left`.
 pub(super) fn consume_chunk(
     input: &mut RdbInput<impl BufRead>,
     element: &[LayoutPart],

@@ -31,7 +31,8 @@ pub(super) struct SpooledStream {
     expires_at: Option<u64>,
     nodes: Spooled,
     nodes_left: u64,
-    /// The first piece of entries, which was read early to obtain the stream's first ID.
+    /// The first chunk of the stream's entries. It is read in advance to obtain the stream's first
+    /// ID.
     first: Option<StreamEntries>,
     /// Number of entries still expected, according to the count declared in the file.
     entries_left: u64,
@@ -40,8 +41,9 @@ pub(super) struct SpooledStream {
 }
 
 impl<R: BufRead> RdbReader<R> {
-    /// Reads a stream's first piece, or the whole stream if its nodes fit within `size`. `state` is
-    /// the layout of the data after the nodes.
+    /// Reads a stream's first piece, or the whole stream if all of its nodes (blocks of entries)
+    /// fit within `size`. `state` describes the layout of the data that follows the nodes in the
+    /// file.
     pub(super) fn read_first_stream_chunk(
         &mut self,
         (key, expires_at): (Vec<u8>, Option<u64>),
@@ -89,8 +91,9 @@ impl<R: BufRead> RdbReader<R> {
         Ok(entry)
     }
 
-    /// Writes the captured nodes and the `left` remaining ones to a temporary file. Returns `None`
-    /// if a node is too long.
+    /// Writes a stream's nodes to a temporary file, starting with those already buffered and
+    /// continuing with the `left` nodes that are still in the input. Returns `None` if a node is
+    /// too long.
     fn spool_nodes(&mut self, mut left: u64) -> Result<Option<Spooled>, RdbError> {
         let mut spool = self.create_spool.as_ref().expect("the reader has pieces")()?;
         let size = self.next_chunk_limits();

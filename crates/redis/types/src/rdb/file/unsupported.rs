@@ -7,7 +7,8 @@ use crate::rdb::module;
 /// The module type name under which Redis's search module saves its index count and definitions.
 pub(super) const SEARCH_INDEXES: &str = "ft_index0";
 
-/// Data in an RDB file that would be lost by loading it here. The keys can still be read.
+/// Data in an RDB file that this server does not support, and that is lost if the file is loaded.
+/// The file's keys can still be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum UnsupportedRdbData {
     /// Search indexes saved in an unknown encoding version.

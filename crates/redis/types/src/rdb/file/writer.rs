@@ -26,11 +26,17 @@ impl<W: Write> RdbWriter<W> {
     /// Starts an RDB file by writing its header and auxiliary fields, such as `ctime`.
     ///
     /// # Errors
-    /// Fails if writing to `to` fails.
-    pub fn begin(to: W, format: Format, settings: &[(&str, &str)]) -> io::Result<Self> {
+    /// Fails if writing to `output` fails.
+    pub fn begin(output: W, format: Format, settings: &[(&str, &str)]) -> io::Result<Self> {
         let part = format.header().to_vec();
-        let mut writer =
-            RdbWriter { to, format, checksum: 0, part, lost_field_deadlines: 0, lost_producers: 0 };
+        let mut writer = RdbWriter {
+            to: output,
+            format,
+            checksum: 0,
+            part,
+            lost_field_deadlines: 0,
+            lost_producers: 0,
+        };
         for (name, value) in settings {
             writer.part.push(opcode::SETTING);
             write_string(&mut writer.part, name.as_bytes());
@@ -67,15 +73,15 @@ impl<W: Write> RdbWriter<W> {
         self.write()
     }
 
-    /// Starts database `number`, with `keys` as an estimate of its key count.
+    /// Starts database `number`, with `estimated_key_count` as an estimate of its key count.
     ///
     /// # Errors
     /// Fails if the output cannot be written.
-    pub fn begin_database(&mut self, number: u64, keys: u64) -> io::Result<()> {
+    pub fn begin_database(&mut self, number: u64, estimated_key_count: u64) -> io::Result<()> {
         self.part.push(opcode::DATABASE);
         write_length(&mut self.part, number);
         self.part.push(opcode::SIZES);
-        write_length(&mut self.part, keys);
+        write_length(&mut self.part, estimated_key_count);
         write_length(&mut self.part, 0);
         self.write()
     }

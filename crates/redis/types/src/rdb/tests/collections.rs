@@ -281,8 +281,8 @@ fn a_short_payload_needs_little_memory() {
     assert_eq!(stream(&[b'x'; 300_000], 50_000), Err(DumpError::Memory));
 }
 
-/// Builds a payload with a compressed listpack of zeros, where each 3-byte group expands to 132
-/// items.
+/// Builds a `DUMP` payload that contains a compressed listpack of zeros. `groups` is the number of
+/// 3-byte sequences in the compressed data, each of which expands to 132 items.
 fn zeros(groups: usize) -> Vec<u8> {
     let length = 6 + 2 + 264 * groups + 1;
     let header = (length as u32).to_le_bytes();

@@ -129,7 +129,8 @@ impl<'a> Block<'a> {
         self.sections().1.len()
     }
 
-    /// Returns whether an entry with these fields fits in this piece, or needs a new one.
+    /// Returns whether an entry with these fields fits in this piece. If it does not, a new piece
+    /// must be started.
     pub(in crate::stream) fn piece_has_room(&self, fields: &[&[u8]]) -> bool {
         let (names, entries) = self.sections();
         let step = if self.has_names(fields) { 2 } else { 1 };
@@ -155,7 +156,8 @@ impl<'a> Block<'a> {
         Block { first_id, origin, items: Cow::Owned(items), is_changed: true }
     }
 
-    /// Appends already encoded entries, adding `live` and `deleted` to the counts.
+    /// Appends entries that are already encoded, and increases the block's counts of live and
+    /// deleted entries by `live` and `deleted`.
     fn extend(&mut self, entries: &[u8], (live, deleted): (usize, usize)) {
         let old = self.counts();
         listpack::append_encoded(self.items.to_mut(), entries);
@@ -176,13 +178,15 @@ impl<'a> Block<'a> {
     pub(in crate::stream) fn split<'s>(&'s self, mut put: impl FnMut(Block<'s>)) {
         let (names, bytes) = self.sections();
         let capacity = capacity(names);
-        // `piece_has_room` only estimates, so a piece may be a little longer than its capacity.
+        // `piece_has_room` gives only an estimate, so a piece may be a little longer than its
+        // capacity.
         let is_long = bytes.len() > capacity + capacity / 4 && self.entries().nth(1).is_some();
         if !is_long || self.validate().is_none_or(|ids| ids.are_reused) {
             return put(self.with_items(Cow::Borrowed(&self.items)));
         }
-        // A piece is keyed by its first ID, so never start one after the last live entry. `XSETID`
-        // allows those later IDs to be reused, which could produce a duplicate key.
+        // Never start a new piece after the last live entry. A piece is keyed by its first ID, and
+        // `XSETID` allows the IDs after the last live entry to be reused, so two pieces could end
+        // up with the same key.
         let last_live = self.live_entries().last().map(|entry| entry.id);
         let mut piece = self.empty_piece(self.first_id, self.origin);
         let mut entries = self.entries();
@@ -203,8 +207,8 @@ impl<'a> Block<'a> {
     }
 }
 
-/// Returns how many bytes of entries a piece holds. Every piece repeats the field names, so long
-/// names call for larger pieces.
+/// Returns the capacity for entries, in bytes, of one stored piece of a stream block. Every piece
+/// repeats the field names, so long names call for larger pieces.
 fn capacity(names: &[u8]) -> usize {
     PIECE.max(names.len())
 }

@@ -167,8 +167,9 @@ fn a_group_that_contains_its_consumers_is_refused() {
     let mut part = Stream::default();
     let state = ElementKey::State.key_suffix();
     part.load_element(&state, &mut elements[&state].clone()).unwrap();
-    // Build a group that embeds its consumers: last ID, entries read, two consumers with their
-    // timestamps, no pending entries, the generation, and each consumer's pending count.
+    // Encode a consumer group that contains its consumers inline. The fields are the last ID, the
+    // number of entries read, two consumers with their timestamps, no pending entries, the
+    // generation, and each consumer's pending count.
     let mut old = listpack::new_empty();
     let name = |name: &'static [u8]| Item::from_bytes(name);
     let numbers = |numbers: &[i64]| numbers.iter().copied().map(Item::Integer).collect::<Vec<_>>();

@@ -67,8 +67,8 @@ impl ConsoleAccess {
     }
 
     /// Rejects writes unless the user has logged in.
-    pub fn check_write_allowed(&self, effect: CommandAccessKind) -> Result<(), ApiError> {
-        match (effect, self) {
+    pub fn check_write_allowed(&self, access: CommandAccessKind) -> Result<(), ApiError> {
+        match (access, self) {
             (CommandAccessKind::Reads, _) | (CommandAccessKind::Writes, ConsoleAccess::User(_)) => {
                 Ok(())
             }
@@ -147,8 +147,8 @@ pub fn authorize_login(
         ));
     }
     let config = config.snapshot();
-    // If `admin-hosts` is set, the console is assumed to be behind a proxy, through which remote
-    // browsers could appear to be local.
+    // Do not trust `is_local` if `admin-hosts` is set. The console is then assumed to be behind a
+    // proxy, which could make remote browsers appear local.
     let reaches_port = browser.is_local && config.port != 0 && config.admin_hosts.is_empty();
     if !reaches_port {
         return Err(ApiError::forbidden(

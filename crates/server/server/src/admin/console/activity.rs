@@ -1,7 +1,7 @@
 //! `/api/activity`, which reports this node's slow commands, busiest keys and clients.
 //!
-//! Durations, counts and command names are public, as in `/metrics`. Any data supplied by a client
-//! requires permission for the command that would otherwise reveal it.
+//! Durations, counts and command names are public, as in `/metrics`. Data that clients have
+//! supplied is shown only to users who may run the command that would otherwise reveal it.
 
 use std::cmp::Reverse;
 use std::sync::Arc;

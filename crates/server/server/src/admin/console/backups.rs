@@ -20,8 +20,8 @@ use super::browser::BrowserClient;
 use super::json::{ApiResult, Json};
 use crate::backup::BackupDestination;
 
-/// Minimum delay between listings, each of which costs object storage requests. The delay is also
-/// at least [`PAUSE_FACTOR`] times the duration of the previous listing.
+/// Minimum delay between two listings of the backups, because each listing sends requests to object
+/// storage. The delay is also at least [`PAUSE_FACTOR`] times the duration of the previous listing.
 const MIN_PAUSE: Duration = Duration::from_secs(10);
 const PAUSE_FACTOR: u32 = 20;
 /// Maximum number of backup histories to show, newest first.
@@ -49,8 +49,8 @@ pub async fn get_backups(
     if clock::monotonic_now() >= listing.due {
         let console = Arc::clone(&console);
         let destination = Arc::clone(destination);
-        // Use a plain thread, because a blocking task would make the runtime's shutdown wait for
-        // the object storage.
+        // Use a plain thread instead of a blocking task. The runtime waits for blocking tasks when
+        // it shuts down, so a slow request to object storage would delay the shutdown.
         let thread = std::thread::Builder::new().name("aryavarth-listing".to_owned());
         match thread.spawn(move || list(&console, &destination)) {
             Ok(_) => listing.due = Duration::MAX,

@@ -1,8 +1,8 @@
 //! Identifies where a console request comes from, and rejects cross-site requests.
 //!
 //! The session token is sent in a header rather than a cookie, so another site cannot use an
-//! existing session. The checks in this module protect what needs no token: the login itself, and a
-//! server without a password.
+//! existing session. The checks in this module protect the requests that need no token: the login
+//! itself, and any request to a server without a password.
 //!
 //! They also defend against server-side request forgery, where an application on this machine
 //! fetches a URL or calls a webhook chosen by an attacker. Such a request lacks the console's

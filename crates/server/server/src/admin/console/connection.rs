@@ -96,9 +96,9 @@ async fn receive(
     Ok(replies)
 }
 
-pub fn reply_too_large_error(effect: CommandAccessKind) -> ApiError {
+pub fn reply_too_large_error(access_kind: CommandAccessKind) -> ApiError {
     let most = MAX_REPLIES >> 20;
-    let outcome = outcome(effect);
+    let outcome = outcome(access_kind);
     let reason = format!("The reply exceeds {most} MiB. Use a client.{outcome}");
     ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, reason)
 }

@@ -22,7 +22,8 @@ use crate::admin::health::{Health, HealthIssue};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Identical events that different nodes report within this many milliseconds are merged.
 const SAME_WITHIN: u64 = 10_000;
-/// Substrings that identify the problems in a cluster summary that already have dedicated events.
+/// Some problems in the cluster's health summary are already reported by events of their own. These
+/// substrings identify them.
 const KNOWN_PROBLEMS: [&str; 4] = [" missing", "disk full", "backup ", ": stopping"];
 
 // Event severities, under the names that the web page uses.
@@ -36,7 +37,8 @@ pub struct Event {
     /// When the event was observed, in milliseconds since the Unix epoch.
     pub time: u64,
     pub tone: String,
-    /// The event's description. The numbers in `shards`, if any, complete the sentence.
+    /// The event's description. When it is displayed, the shard numbers in `shards` are appended to
+    /// it.
     pub text: String,
     pub shards: BTreeSet<u16>,
 }
@@ -79,7 +81,8 @@ impl DetectedEvents {
         self.events.push(Event { time, tone, text, shards: BTreeSet::new() });
     }
 
-    /// Adds an event about a shard, whose name or number completes the sentence `text`.
+    /// Adds an event about `shard`. The event's message is `text` followed by the shard's name or
+    /// number.
     fn add_shard(&mut self, mode: Mode, tone: &str, text: String, shard: ShardId) {
         if mode == Mode::Replicated {
             if mode.is_group_visible(shard) {
@@ -128,7 +131,8 @@ impl Watch {
             (Some(HealthIssue::Save(_)), None) => {
                 found.add(GOOD, format!("{name}: save works again"))
             }
-            // A backup failure masks save failures, so it is unknown whether saves have recovered.
+            // Report nothing here. A backup failure is shown in place of a save failure, so we
+            // cannot tell whether saves are working again.
             (Some(HealthIssue::Save(_)), Some(_)) => {}
             (Some(_), _) => found.add(GOOD, format!("{name}: accepts writes again")),
             (None, _) => {}
@@ -239,8 +243,8 @@ fn compare_outages(mode: Mode, old: &ClusterView, new: &ClusterView, found: &mut
     }
 }
 
-/// Reports node problems without a dedicated event, such as a slow disk or a wrong clock, when they
-/// start and end.
+/// Reports when a node problem starts or ends. This covers the problems that have no event type of
+/// their own, such as a slow disk or a wrong clock.
 fn compare_problems(old: &HealthSummary, new: &HealthSummary, found: &mut DetectedEvents) {
     let old = problems_of_nodes(old);
     let new = problems_of_nodes(new);
@@ -252,8 +256,8 @@ fn compare_problems(old: &HealthSummary, new: &HealthSummary, found: &mut Detect
     }
 }
 
-/// Returns the node problems in `summary`, keyed by their text without durations and counts, which
-/// vary while a problem persists.
+/// Returns the node problems in `summary`, keyed by their text. Durations and counts are removed
+/// from the key, because they change while a problem persists.
 fn problems_of_nodes(summary: &HealthSummary) -> BTreeMap<String, &str> {
     let texts = summary.problems.iter().map(|problem| problem.what.as_str());
     let is_new = |what: &&str| !KNOWN_PROBLEMS.iter().any(|known| what.contains(known));
@@ -265,15 +269,16 @@ fn problems_of_nodes(summary: &HealthSummary) -> BTreeMap<String, &str> {
     texts.filter(is_new).filter_map(|what| Some((kind(what)?, what))).collect()
 }
 
-/// An event, and the shards that each node has reported for it.
+/// An event merged from several reports, together with the shards that each node reported as
+/// affected.
 struct Merged<'e> {
     first: &'e Event,
     reports: BTreeMap<Option<u64>, BTreeSet<u16>>,
 }
 
 impl Merged<'_> {
-    /// Returns whether `event` is another report of this same occurrence, rather than a new
-    /// occurrence.
+    /// Returns whether `event` reports the same occurrence as the events already merged into
+    /// `self`.
     fn includes(&self, node: Option<u64>, event: &Event) -> bool {
         let is_new =
             |shards: &BTreeSet<u16>| !shards.is_empty() && shards.is_disjoint(&event.shards);

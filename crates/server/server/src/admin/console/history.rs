@@ -57,7 +57,7 @@ pub const COLUMNS: [&str; 23] = [
 #[derive(Default)]
 pub struct MetricsHistory {
     pub series: TimeSeries,
-    /// The duration and busiest keys of each recent interval.
+    /// For each recent interval, its duration and its most frequently accessed keys.
     keys: VecDeque<(Duration, Vec<HotKey>)>,
 }
 
@@ -112,7 +112,8 @@ pub async fn record_metrics(console: Arc<Console>) {
 fn until_next_point() -> Duration {
     let passed = Duration::from_millis(clock::unix_millis() % INTERVAL.as_millis() as u64);
     let left = INTERVAL.saturating_sub(passed);
-    // Skip a very short interval, because its rates would be mostly noise.
+    // If the next sampling time is very close, skip it, because rates measured over such a short
+    // interval would be mostly noise.
     if left < INTERVAL / 5 { left + INTERVAL } else { left }
 }
 

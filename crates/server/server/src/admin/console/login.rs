@@ -59,8 +59,9 @@ pub async fn log_in(
         }
         _ => return Err(ApiError::forbidden("Wrong user or password.")),
     }
-    // Verify the credentials locally too, because a follower forwards an `AUTH` that it cannot
-    // accept to the leader.
+    // Verify the credentials locally too. A successful `AUTH` does not prove that they are valid on
+    // this node, because a follower forwards `AUTH` to the leader if it cannot accept the
+    // credentials itself.
     let login = server.acl.authenticate(&user, &password).map_err(|_| {
         ApiError::forbidden("Only the leader has this user and password. Use the leader's console.")
     })?;

@@ -107,10 +107,10 @@ impl Console {
         tokio::join!(history::record_metrics(Arc::clone(&self)), events::record_events(self));
     }
 
-    /// Encodes the metrics and events recorded since the Unix time `since`, in seconds, for sending
+    /// Encodes the metrics and events recorded since `since_unix_seconds`, for sending
     /// to another node.
-    pub(super) fn encode(&self, since: u64) -> String {
-        self.history.lock().series.encode(since)
+    pub(super) fn encode(&self, since_unix_seconds: u64) -> String {
+        self.history.lock().series.encode(since_unix_seconds)
     }
 
     fn server(&self) -> Result<Arc<Server>, ApiError> {

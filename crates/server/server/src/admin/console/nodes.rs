@@ -43,7 +43,7 @@ struct Copies {
 #[derive(Default)]
 struct PeerSeries {
     series: TimeSeries,
-    /// Why the series is not up to date.
+    /// The reason why this peer's time series is out of date, or `None` if it is current.
     problem: Option<&'static str>,
 }
 

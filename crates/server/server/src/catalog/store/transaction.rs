@@ -18,7 +18,7 @@ pub(crate) struct CatalogLock<'s> {
     store: &'s CatalogStore,
     catalog: Arc<Catalog>,
     /// In a cluster, the topology setting that stores the catalog. It is read before the `catalog`
-    /// field is loaded, so it is never the newer of the two.
+    /// field is loaded, so `catalog` is always at least as recent as this value.
     setting: Option<String>,
     _changing: MutexGuard<'s, ()>,
 }

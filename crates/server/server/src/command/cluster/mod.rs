@@ -526,8 +526,8 @@ fn read_write(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>
     Ok(())
 }
 
-/// `ASKING`: only hints that the client is cluster-aware, because a slot is never split between two
-/// nodes.
+/// `ASKING`. A slot is never split between two nodes, so the command only serves as a hint that the
+/// client is cluster-aware.
 fn asking(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cx.session.client().flags().record_cluster_command();
     sharded(cx)?;

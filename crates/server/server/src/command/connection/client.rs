@@ -454,8 +454,8 @@ fn pause(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
     };
     let span = BlockTimeout::parse_millis(&args[2])?.duration().unwrap_or_default();
     cx.server().clients.pause_state().begin(which, span);
-    // No other write may become visible after the reply, so the reply must wait for all writes in
-    // progress.
+    // Once `CLIENT PAUSE` has replied, no other write may become visible. The reply must therefore
+    // wait for all writes that are in progress.
     if cx.mode == CommandMode::Transaction {
         cx.data_context().for_each_uncommitted_write(|_| ());
         reply.ok();

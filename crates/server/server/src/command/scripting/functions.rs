@@ -229,8 +229,9 @@ fn check_not_closing(data: &Data) -> CommandResult {
     }
 }
 
-/// Returns the conflict policy for `entry`. In a sharded cluster, an identical library is not a
-/// conflict, because the client may have sent it to another master first.
+/// Returns the conflict policy to use for `entry`. In a sharded cluster, loading a library that is
+/// identical to an existing one is not a conflict, because the client may already have loaded it
+/// through another master.
 fn policy(
     data: &Data,
     libraries: &Libraries,
@@ -339,8 +340,8 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
         ));
     }
     let payload = args[2].to_vec();
-    // Backups and replication streams restore the entire catalog, whereas a client's payload only
-    // covers functions.
+    // A payload from a backup or a replication stream restores the entire catalog, whereas a
+    // payload from a client restores only the function libraries.
     let origin = LibraryOrigin::from_sender(cx.session.request_origin());
     let is_whole = cx.session.request_origin().is_trusted();
     let wanted = if replaces { ConflictPolicy::Replace } else { ConflictPolicy::Refuse };

@@ -102,13 +102,15 @@ const fn changing(name: &'static str, run: ServerHandler, arity: i32) -> Command
     Command::new(name, run).arity(arity).flags("write noscript")
 }
 
-/// Returns whether the command is an idempotent variant for replicas, which may receive it twice.
+/// Returns whether this is the idempotent variant of a command. Such variants are meant for
+/// replicas, which may receive a command twice.
 fn is_repeatable(cx: &ServerContext<'_, '_>) -> bool {
     cx.spec.has_property(CommandProperties::IDEMPOTENT)
 }
 
 /// Changes the index definitions on a background thread, and replies `OK` once the change is
-/// durable. A transaction instead modifies a private copy of the catalog, which commits with it.
+/// durable. Inside a transaction, the change is instead made to a private copy of the catalog,
+/// which is committed together with the transaction.
 fn change(
     cx: &mut ServerContext<'_, '_>,
     reply: &mut Reply<'_>,
@@ -146,8 +148,8 @@ fn create(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
     // Fail if the stored catalog is invalid, because changing it would otherwise discard the stored
     // functions.
     cx.catalog()?;
-    // Only a trusted source may replace an index, because a client might lack permission for the
-    // existing one.
+    // Only requests from a trusted origin may replace an index. An ordinary client might not have
+    // permission to access the existing index.
     let may_replace = cx.session.request_origin().is_trusted();
     let is_repeatable = is_repeatable(cx);
     let kept = cx.server().search.find(&definition);
@@ -380,7 +382,7 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
     let entry = parse_index_entry(args.starting_at(2))?;
     let permissions = IndexPermissions::from_context(cx);
     cx.offload_and_reply_ok(reply, move |server| {
-        // Fail if the stored catalog is invalid, because changing it would otherwise overwrite it.
+        // Fail if the stored catalog is invalid. Otherwise, applying the change would overwrite it.
         server.catalog.current_catalog(&server.data)?;
         server.catalog.apply_change(&server.data, &server.primary, |catalog| {
             permissions.apply_entries_if_permitted(catalog, |it| {

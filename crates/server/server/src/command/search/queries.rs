@@ -147,8 +147,8 @@ fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     offload_search(cx, IndexOperation::Info, (definition, args), reply, |search, server, reply| {
         let IndexDefinition { name, schema, .. } = &*search.definition;
         match describe(search, server, reply) {
-            // Still describe an index that is out of memory on any node, because that is when an
-            // operator most needs the information.
+            // Reply with a description even if the index has run out of memory on some node,
+            // because that is when an operator most needs the information.
             Err(CommandError::SearchMemory(reason)) => {
                 IndexInfo::for_empty_index(name, schema, &reason, reply.protocol()).write(reply);
                 Ok(())

@@ -349,8 +349,8 @@ pub(crate) fn is_requirepass_stale(server: &Server) -> bool {
     old.is_some_and(|old| !server.acl.is_default_password(server.users_to_save(), old.as_bytes()))
 }
 
-/// The error for saving users when `requirepass` would override the saved password at the next
-/// startup.
+/// The error returned when users cannot be saved, because `requirepass` would override the saved
+/// password at the next startup.
 pub(crate) const STALE_REQUIREPASS_ERROR: CommandError = CommandError::text(
     "ERR `requirepass` would be the password of `default` again at the next start: change it where it is set, and \
      here with CONFIG SET",

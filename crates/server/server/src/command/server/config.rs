@@ -181,9 +181,9 @@ fn set_persistence(
     })
 }
 
-/// Starts an append-only file rewrite after a configuration change that, in Redis, implies complete
-/// files. The two such changes are enabling `appendonly`, and setting `auto-aof-rewrite-percentage`
-/// to 0, which operators do before backing up the files.
+/// Starts an append-only file rewrite if Redis users would expect the files to be complete after
+/// this configuration change. That applies to two changes: enabling `appendonly`, and setting
+/// `auto-aof-rewrite-percentage` to 0, which operators do before backing up the files.
 fn rewrite_if_expected(server: &Arc<Server>, before: &Config, pairs: &[(&[u8], &[u8])]) {
     let is_on = |config: &Config| config.configured_appendonly() == Some(Switch::Yes);
     let begins_backup = |(name, value): &(&[u8], &[u8])| {

@@ -90,8 +90,9 @@ fn slot(word: &[u8]) -> Result<Slot, CommandError> {
     slot.ok_or(CommandError::text("ERR Invalid or out of range slot"))
 }
 
-/// Starts a dump. Given a slot, dumps its shard and resumes writes immediately. Otherwise, dumps
-/// all shards that this node leads and keeps writes paused until `RELEASE`.
+/// Starts a dump, which pauses writes. If `slot` is given, only that slot's shard is dumped and
+/// writes resume immediately. Otherwise, all shards that this node leads are dumped, and writes
+/// stay paused until `RELEASE`.
 fn begin(
     cx: &mut ServerContext<'_, '_>,
     slot: Option<Slot>,

@@ -81,8 +81,8 @@ fn flush(
     if cx.mode == CommandMode::Transaction {
         all_keys::remove_all_in_transaction(&mut cx.data_context(), &databases)?;
         if is_all {
-            // Only schedule the save, because it cannot start until the transaction or script has
-            // finished.
+            // Schedule the save instead of running it now, because it cannot start until the
+            // transaction or script has finished.
             cx.server().checkpoints.request_save();
         }
         reply.ok();
@@ -109,8 +109,9 @@ fn flush(
     })
 }
 
-/// Handles the internal `FLUSHALL SHARDS shard …`, sent by the node that replicates from a Redis
-/// server. Fails unless this node leads those shards and knows that the cluster is a replica.
+/// Handles the internal command `FLUSHALL SHARDS shard …`. When the cluster replicates a Redis
+/// server, the node that runs the replication sends this command. Fails unless this node leads the
+/// listed shards and knows that the cluster is acting as a replica.
 fn flush_shards(
     cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,

@@ -88,8 +88,8 @@ fn role(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
 /// The nodes and replicas that follow this server.
 #[derive(Default)]
 pub(crate) struct FollowerReport {
-    /// This server's replication offset: its position in the feed if that is active, and otherwise
-    /// the sum of its shards' log positions.
+    /// This server's replication offset. If the replication feed is active, this is the feed's
+    /// offset. Otherwise it is the sum of the log positions of the server's shards.
     pub offset: u64,
     pub followers: Vec<Follower>,
     /// The status of the Redis replication feed, or `None` while it is inactive.

@@ -191,8 +191,8 @@ const SECTIONS: [Section; 14] = [
 fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let is_keyspace = args.len() == 2 && args.matches_keyword(1, "KEYSPACE");
     if is_keyspace && cx.session.client().flags().expects_single_server_view(&cx.server().data) {
-        // This client expects cluster-wide counts, which a coordinating node sums across all
-        // leaders. Scripts are rejected.
+        // This client expects key counts for the whole cluster, so a coordinating node adds up the
+        // counts of all shard leaders. The command is rejected if it is called from a script.
         return all_keys::reply_with_keyspace_stats(
             &mut cx.data_context(),
             reply,
@@ -214,8 +214,8 @@ fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     let keys_awaited_by_groups = cx.data_context().count_streams_with_blocked_groups();
     let reads_records = SECTIONS.iter().any(|it| it.name == KEYSPACE && it.is_shown(&names))
         && (all_keys::needs_expiry_sampling(&server.data) || server.data.is_larger_than_memory());
-    // Count exactly only if `keyspace` is requested by name. Monitoring tools poll all sections,
-    // and must not make the server read its log each time.
+    // Count the keys exactly only if the `keyspace` section is requested by name. An exact count
+    // reads the log, which must not happen each time a monitoring tool polls all sections.
     let verifies_writes = names.contains(KEYSPACE)
         && cx.mode == CommandMode::Single
         && all_keys::has_unverified_writes(&server.data);
@@ -275,8 +275,8 @@ fn automaton(rule: u64) -> String {
     text
 }
 
-/// Renders `INFO ALL` for the metrics endpoint, without the counts of blocking keys or the reason
-/// for rejected writes.
+/// Renders `INFO ALL` for the metrics endpoint. The output omits the counts of keys that clients
+/// are blocked on, and the reason why writes are being rejected.
 pub(crate) fn render_all_sections(server: &Server) -> String {
     let followed = server.replicated.as_ref().and_then(|it| it.local_follower_status());
     render_sections(

@@ -146,7 +146,8 @@ fn back_up(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     if cx.mode == CommandMode::Transaction {
-        // The copy can take a long time, and inside a transaction it would block all other writers.
+        // Copying the store can take a long time, so it is not allowed inside a transaction, where
+        // it would block all other writers.
         return Err(IN_TRANSACTION);
     }
     let directory = std::str::from_utf8(directory);

@@ -46,8 +46,8 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("replacedata", replace_da
 /// How long `REPLACEDATA BEGIN` waits for an earlier replacement to finish.
 const BUSY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum size of one `ADD` including its parts, in bytes. It fits the largest value plus its key
-/// and encoding overhead.
+/// Maximum size, in bytes, of one `REPLACEDATA ADD` together with the `PART`s that precede it. This
+/// is enough for the largest possible value, plus its key and encoding overhead.
 const MAX_COMMANDS: usize = aryavarth::limits::MAX_VALUE_LENGTH + (16 << 20);
 
 const LONG_VALUE: CommandError = CommandError::text(
@@ -174,7 +174,8 @@ fn keep_part(data: &Data, staging: &StagedDataset, bytes: &[u8]) -> CommandResul
         return Err(CommandError::text("ERR the commands of one REPLACEDATA ADD exceed 528 MiB"));
     }
     let limit = data.client_memory().budget(data.config().hot_settings().max_client_memory()).limit;
-    // The first part was already checked against the memory limit when its request was read.
+    // Skip this check for the first part of the data, which was already checked against the memory
+    // limit when its request was read.
     if kept > 0 && data.client_memory().total_bytes() + bytes.len() > limit {
         return Err(LONG_VALUE);
     }

@@ -60,7 +60,8 @@ fn replica_of(
         return Ok(());
     }
     if cx.mode == CommandMode::Transaction && !cx.turn.may_change_role {
-        // A role change waits for pending writes, which would in turn wait for this transaction.
+        // Changing the role here would deadlock: the change waits for pending writes, and those
+        // writes wait for this transaction.
         return Err(CommandError::text(
             "ERR a transaction with REPLICAOF may also have only CONFIG, CLIENT KILL and PING",
         ));

@@ -165,8 +165,8 @@ fn follow(cx: &mut ServerContext<'_, '_>, args: Args<'_>) -> CommandResult {
     if server.cluster.is_none() && !server.checkpoints.writes_rdb_file.load(Ordering::Relaxed) {
         return Err(CommandError::text("ERR a server on a simulated disk has no replicas"));
     }
-    // As in Redis, refuse to sync while the upstream link is down. This keeps a server from losing
-    // its data if it replicates itself, directly or through a cycle.
+    // As in Redis, refuse to sync while the upstream link is down. Otherwise a server would lose
+    // its data if it were made a replica of itself, either directly or through a cycle of replicas.
     let link = server.replica.source_state().map(|following| following.worst_link_state());
     if link.is_some_and(|link| link != LinkState::Connected) {
         return Err(CommandError::text(

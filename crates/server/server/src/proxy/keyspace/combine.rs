@@ -1,4 +1,4 @@
-//! Combines the replies of all leaders. Each function returns `None` if one of them is malformed.
+//! Combines the replies of all leaders. Each function returns `None` if any reply is malformed.
 
 use std::collections::BTreeMap;
 

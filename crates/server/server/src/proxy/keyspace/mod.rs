@@ -34,8 +34,8 @@ use super::client::{ForwardOutcome, LEADER_TIMEOUT, RETRY_DELAY, send_to_leader}
 use super::requests::{CallPrecondition, ForwardedRequests, RetrySafety, encode};
 use crate::server::Server;
 
-/// Number of consecutive checks that must find a leader deposed before the wait for its answer is
-/// abandoned.
+/// This node stops waiting for a leader's reply after this many consecutive checks have found that
+/// the leader was deposed.
 const DEPOSED_CHECKS: u32 = 10;
 
 const INCOMPLETE: CommandError =
@@ -129,7 +129,8 @@ impl KeyspaceRequest {
         Ok(b"+OK\r\n".to_vec())
     }
 
-    /// Sends the requests to the shard leaders, retrying until every slot is covered.
+    /// Sends the requests to the shard leaders, and retries until the replies cover every hash
+    /// slot.
     async fn ask_all(
         &mut self,
         requests: ForwardedRequests,
@@ -171,8 +172,8 @@ impl KeyspaceRequest {
                         parts.push(PartReply { slots, bytes });
                         done.extend(shards);
                     }
-                    // Do not retry an unanswered flush. It may still run, and would delete keys
-                    // written after the retry.
+                    // Do not retry a flush that received no reply. The first attempt may still run
+                    // later, and would then delete keys that were written after the retry.
                     ForwardOutcome::Missing if harm == RetrySafety::Twice => {
                         may_have_run = true;
                         failure = Some(INCOMPLETE);
@@ -241,8 +242,8 @@ impl KeyspaceRequest {
         }
     }
 
-    /// Completes a while after `leader` has lost the leadership of one of these shards, as happens
-    /// when a node freezes.
+    /// Waits until `leader` has lost the leadership of one of `shards`, for example because the
+    /// node has frozen, and then for a further grace period.
     async fn await_deposed(&self, leader: NodeId, shards: &[ShardWithSlots]) {
         let Some(cluster) = self.server.cluster.as_deref() else { return };
         let leads = || {

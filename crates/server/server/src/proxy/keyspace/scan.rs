@@ -7,7 +7,8 @@
 //! ```
 //!
 //! A position is valid only in one store. If a leader changes, the cursor's mark no longer matches
-//! and the scan restarts, because a scan may return a key twice but must never omit one.
+//! and the scan restarts from the beginning. Restarting is the safe choice, because a scan may
+//! return a key twice but must never omit one.
 
 use std::collections::BTreeMap;
 
@@ -86,8 +87,8 @@ impl Marks {
         Marks { first: xxh3_64(&bytes) as u16, leaders: leaders.len() as u16 }
     }
 
-    /// Decodes a cursor into the number of leaders already scanned and the position within the next
-    /// one.
+    /// Decodes a cursor into the number of leaders that have been fully scanned and the scan
+    /// position on the next leader.
     fn locate(&self, cursor: u64) -> (u16, u64) {
         let done = ((cursor >> POSITION_BITS) as u16).wrapping_sub(self.first);
         let is_valid = cursor >= OF_CLUSTER && done < self.leaders;

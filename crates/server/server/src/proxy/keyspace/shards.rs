@@ -1,4 +1,5 @@
-//! Identifies the shards that a node is asked to answer for, and verifies that it leads them.
+//! Identifies the shards that a request to a node covers, and verifies that the node is their
+//! leader.
 
 use aryavarth::Term;
 use aryavarth_keyspace::scope::KeyScope;
@@ -32,10 +33,10 @@ impl ShardWithSlots {
         u64::from(self.last - self.first) + 1
     }
 
-    /// Returns whether this shard's slots are covered by an entry of `sorted`, either the shard
-    /// itself or its parent from before a split.
-    pub fn is_covered_by(&self, sorted: &[ShardWithSlots]) -> bool {
-        let earlier = &sorted[..sorted.partition_point(|it| it.first <= self.first)];
+    /// Returns whether an entry of `sorted_shards` covers this shard's slots. That entry can be the
+    /// shard itself, or the parent from which the shard was split.
+    pub fn is_covered_by(&self, sorted_shards: &[ShardWithSlots]) -> bool {
+        let earlier = &sorted_shards[..sorted_shards.partition_point(|it| it.first <= self.first)];
         earlier.last().is_some_and(|it| self.last <= it.last)
     }
 
@@ -50,7 +51,8 @@ impl ShardWithSlots {
 }
 
 /// Checks that this node leads all the given shards, with exactly the given slot ranges. Returns
-/// the keys that they cover and their leadership terms, or `None` if the check fails.
+/// the scope of keys in those shards and each shard's leadership term, or `None` if the check
+/// fails.
 ///
 /// If two calls return the same terms, no other node has led these shards in between.
 pub(crate) fn verify_leadership(

@@ -18,8 +18,8 @@ use crate::server::Server;
 /// How long to keep retrying requests without any of them succeeding.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// How long to wait for outstanding replies after losing the permission to write. The next writer
-/// waits longer than this before it starts.
+/// How long this node waits for outstanding replies after it has lost its `WritePermit`. The next
+/// node to get the permit waits longer than this before it starts writing.
 const LAST_WAIT: Duration = Duration::from_millis(500);
 
 /// The permission of this node to write to all shards. At most one node holds it at a time.
@@ -30,7 +30,8 @@ pub(crate) trait WritePermit {
     /// Returns the reason if it may not.
     fn check(&self) -> Result<(), String>;
 
-    /// Returns whether the permission has ended, so that this node should stop retrying.
+    /// Returns whether the permission to write has ended, in which case this node should stop
+    /// retrying.
     fn has_ended(&self) -> bool;
 }
 
@@ -77,8 +78,8 @@ impl<'s> ShardLeaders<'s> {
         }
     }
 
-    /// Sends a read to each leader once, as [`send_to_each_leader`](ShardLeaders::send_to_each_leader) does.
-    /// Returns their replies.
+    /// Sends a read to each leader once, as
+    /// [`send_to_each_leader`](ShardLeaders::send_to_each_leader) does. Returns their replies.
     pub fn query_each_leader_once(
         &self,
         command: &Command,
@@ -152,12 +153,16 @@ impl<'s> ShardLeaders<'s> {
         Ok(replies)
     }
 
-    /// Waits before the next attempt. Fails with `why` if the deadline has passed or the permission
-    /// to write has ended.
-    pub(super) fn wait_before_retry(&self, deadline: Duration, why: String) -> io::Result<()> {
+    /// Waits before the next attempt. Fails with `error_message` if the deadline has passed or this
+    /// node has lost its permission to write.
+    pub(super) fn wait_before_retry(
+        &self,
+        deadline: Duration,
+        error_message: String,
+    ) -> io::Result<()> {
         std::thread::sleep(RETRY_DELAY);
         match self.duty.has_ended() || clock::monotonic_now() >= deadline {
-            true => Err(io::Error::other(why)),
+            true => Err(io::Error::other(error_message)),
             false => Ok(()),
         }
     }

@@ -1,9 +1,9 @@
 //! Applies commands from Redis to a sharded cluster by sending each one to the leader of its keys'
 //! shard.
 //!
-//! Commands for the same shard and database are sent in transactions of up to [`MAX_COMMANDS`].
-//! Each group therefore takes effect atomically, and can be resent after a leadership change or a
-//! split.
+//! Commands for the same shard and database are sent in transactions of up to [`MAX_COMMANDS`]
+//! commands. Each such batch therefore takes effect atomically, and can be resent after a
+//! leadership change or a split.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -80,8 +80,8 @@ impl<'s> ShardedDestination<'s> {
         Ok(ShardedDestination { server, leaders, own, database, refused: Vec::new() })
     }
 
-    /// Buffers a command in `units`. If ordering requires it, applies the buffered commands first
-    /// and then this one.
+    /// Adds a command to the buffer `units`. If buffering would break the required order of
+    /// commands, this instead applies the buffered commands and then the new one.
     fn add<'b>(
         &mut self,
         units: &mut Vec<Unit<'b>>,
@@ -190,8 +190,9 @@ impl<'s> ShardedDestination<'s> {
         Ok(())
     }
 
-    /// Returns the indexes of up to `most` commands to send next for each shard and database.
-    /// Rejects commands whose keys span several shards.
+    /// Selects the commands to send next, and returns their indexes grouped by shard and database.
+    /// Each group has no more than `most` commands. Commands whose keys span several shards are
+    /// rejected.
     fn next_parts(
         &mut self,
         units: &[Unit<'_>],

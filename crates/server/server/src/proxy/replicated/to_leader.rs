@@ -21,7 +21,7 @@ use super::{Leadership, ReplicatedServerState, wake};
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Interval between checks for a change of leader.
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// Maximum time for a deposed leader to send its last replies.
+/// Maximum time to wait for a former leader to send its remaining replies.
 const LAST_REPLIES: Timeout = Timeout::from_secs(10);
 /// A deposed leader that has been silent for this long is presumed to have failed, and its replies
 /// are no longer awaited.
@@ -109,8 +109,8 @@ impl Carrier {
         let until = clock::monotonic_now() + member.timing().scale(LAST_REPLIES);
         let silence = member.timing().scale(SILENCE);
         let is_awaited = || clock::monotonic_now() < until.min(*self.last_message.lock() + silence);
-        // Keep new clients off this link, which is about to close. They need a fresh one if the old
-        // leader is re-elected.
+        // Stop assigning new clients to this link, because it is about to close. Even if the old
+        // leader is re-elected, they will need a new link.
         self.is_ending.store(true, Ordering::Release);
         while self.link.may_receive_more_data() && is_awaited() {
             tokio::time::sleep(CHECK_INTERVAL).await;

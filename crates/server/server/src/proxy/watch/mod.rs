@@ -36,7 +36,7 @@ pub(super) const OK: &[u8] = b"+OK\r\n";
 pub(crate) enum ExistingWatchState {
     Nothing,
     Parked(RemoteWatchId),
-    /// The client has watched keys that the leader is not tracking.
+    /// The client sent `WATCH` earlier, but the leader is not tracking those keys.
     Lost,
 }
 
@@ -82,26 +82,26 @@ pub(crate) async fn forward_watched_transaction(
     if reply == WATCH_LOST_REPLY { discarded } else { reply }
 }
 
-/// Tells another node to discard the `WATCH` state identified by `ticket`, by sending it a call
-/// without requests.
-pub(crate) fn release_remote_watch(server: &Server, ticket: RemoteWatchId) {
+/// Tells another node to discard the `WATCH` state identified by `watch_id`. This is done by
+/// forwarding an empty list of requests to that node.
+pub(crate) fn release_remote_watch(server: &Server, watch_id: RemoteWatchId) {
     let Some(cluster) = server.cluster.as_deref() else { return };
     let Some(member) = cluster.member().cloned() else { return };
-    if ticket.node == member.id() {
-        return drop(server.parked_watches.take(ticket.number));
+    if watch_id.node == member.id() {
+        return drop(server.parked_watches.take(watch_id.number));
     }
     let empty = ForwardedRequests::from_node(Database::FIRST, RetrySafety::None, Vec::new());
-    let body = encode(&empty.with_precondition(CallPrecondition::Unchanged(ticket.number)));
+    let body = encode(&empty.with_precondition(CallPrecondition::Unchanged(watch_id.number)));
     tasks::spawn_on(&cluster.runtime, async move {
         // If the release fails, the watch eventually expires on its own.
-        let _ = member.forward_to(ticket.node, body.into(), ANSWER_TIMEOUT).await;
+        let _ = member.forward_to(watch_id.node, body.into(), ANSWER_TIMEOUT).await;
     });
 }
 
-/// Encodes the reply to a successful forwarded `WATCH`. It contains `ticket`, with which the
+/// Encodes the reply to a successful forwarded `WATCH`. It contains `watch_id`, with which the
 /// forwarding node can later refer to the watch.
-pub(super) fn encode_watch_reply(ticket: RemoteWatchId) -> Vec<u8> {
-    format!("+{} {}\r\n", ticket.node.0, ticket.number).into_bytes()
+pub(super) fn encode_watch_reply(watch_id: RemoteWatchId) -> Vec<u8> {
+    format!("+{} {}\r\n", watch_id.node.0, watch_id.number).into_bytes()
 }
 
 fn parse_ticket(reply: &[u8]) -> Option<RemoteWatchId> {

@@ -14,8 +14,8 @@ use parking_lot::Mutex;
 
 use crate::server::Server;
 
-/// How long `WATCH` state is kept for a client of another node. The limit frees the state if that
-/// node fails.
+/// How long `WATCH` state is kept for a client of another node. The limit ensures that the state is
+/// eventually freed if that node fails.
 const LIFETIME: Duration = Duration::from_secs(600);
 /// Maximum number of watches that expire in one step.
 const EXPIRED_AT_ONCE: usize = 256;
@@ -45,7 +45,8 @@ impl SavedWatches {
         *last.insert(number)
     }
 
-    /// Keeps the watch of a session that has answered a forwarded `WATCH`.
+    /// Saves the watched keys of a session that has just run a forwarded `WATCH`, so that they
+    /// outlive the session.
     pub fn save_session_watch(server: &Arc<Server>, session: &mut Session) {
         let Some(number) = session.watched_keys().saved_watch_id() else { return };
         let memory =
@@ -58,8 +59,8 @@ impl SavedWatches {
         server.parked_watches.watches.lock().insert(number, parked);
     }
 
-    pub fn take(&self, number: u64) -> Option<SavedWatch> {
-        self.watches.lock().remove(&number)
+    pub fn take(&self, watch_id: u64) -> Option<SavedWatch> {
+        self.watches.lock().remove(&watch_id)
     }
 
     pub fn remove_expired(&self, now: Duration) {
@@ -74,7 +75,7 @@ impl SavedWatches {
 }
 
 impl SavedWatch {
-    /// Gives the watch to a new session.
+    /// Transfers the saved `WATCH` state to a new session.
     pub fn resume(mut self, session: &mut Session) {
         if let Some((watch, _)) = self.watch.take() {
             session.resume_watch(watch);

@@ -70,8 +70,9 @@ pub(crate) fn serve_replica(
     upkeep::start_maintenance_thread(server)?;
     let mut progress = ReplicaProgress::new(Arc::clone(client), announced.port, announced.format);
     progress.host = host;
-    // Only replicas that use `PSYNC` send acknowledgements. A `SYNC` replica therefore cannot be
-    // sent a snapshot with an EOF marker, after which the server waits for `REPLCONF ACK`.
+    // After sending a snapshot with an EOF marker, the server waits for `REPLCONF ACK`. Only
+    // replicas that use `PSYNC` send acknowledgements, so a replica that uses `SYNC` must not be
+    // sent such a snapshot.
     progress.acknowledges = matches!(request, ReplicaSyncRequest::After { .. });
     announced.finds_end &= progress.acknowledges;
     if !server.primary.feed.try_add_replica(progress) {
@@ -134,13 +135,14 @@ fn send(
     loop {
         let is_last = server.data.shutdown_signal().is_closing();
         let piece = server.primary.feed.read(client.id(), TICK).map_err(io::Error::other)?;
-        // Check the term after reading. If it has changed, the replica would be missing another
-        // leader's writes that precede this chunk.
+        // Check the Raft term after reading the chunk. If the term has changed, another leader may
+        // have made writes before this chunk, and the replica would miss them.
         check_term()?;
         let offered =
             modules::ReplicaFeatures::for_replica(&server.data.config().snapshot(), announced);
         if let Some(why) = scanner.scan(&piece).incompatibility_reason(offered) {
-            // The replica must not resume. It learns the reason when it asks for a snapshot.
+            // Restart the feed so that the replica cannot resume from its offset. The replica then
+            // asks for a snapshot, and is told about the incompatibility in the reply.
             server.primary.feed.restart(why);
             return Err(io::Error::other(why));
         }

@@ -1,9 +1,9 @@
-//! Detects module-type values and idempotent stream producers in the stream sent to a replica.
+//! Detects module-type values and idempotent stream producers in the data sent to a replica.
 //!
 //! A Redis that lacks a module would merely log an unknown command and continue without the key.
-//! Replicas do not announce their modules, so the operator must confirm them with
-//! `replicas-have-modules`. They do not announce their version either, so producers require
-//! `replica-format redis-8.6`.
+//! Replicas do not announce their modules, so the operator must set `replicas-have-modules` to
+//! confirm that they are installed. Replicas do not announce their version either, so sending
+//! idempotent producers requires `replica-format redis-8.6`.
 
 use std::io::{self, Write};
 
@@ -16,8 +16,9 @@ const KEPT: usize = 32;
 /// Index of the payload argument in a `RESTORE` command.
 pub(super) const RESTORE_PAYLOAD_INDEX: usize = 3;
 
-/// Returns whether a replica may be sent module-type values. They are always allowed in a snapshot
-/// file, because a Redis without the module refuses to load it.
+/// Returns whether a replica may be sent module-type values. This is always safe for a client that
+/// only requests a snapshot file, because a Redis without the module refuses to load the file
+/// instead of losing the values.
 pub(super) fn accepts_module_types(config: &Config, announced: ReplconfOptions) -> bool {
     announced.has_module_types
         || announced.only_snapshot
@@ -68,18 +69,18 @@ pub(super) struct FeatureScanner {
 }
 
 impl FeatureScanner {
-    /// Scans the next chunk, and returns the features required by the command names and payloads
-    /// that end in it.
-    pub fn scan(&mut self, mut piece: &[u8]) -> ReplicaFeatures {
+    /// Scans the next chunk of the stream. Returns the features that a replica needs in order to
+    /// accept the command names and payloads that this chunk completes.
+    pub fn scan(&mut self, mut chunk: &[u8]) -> ReplicaFeatures {
         let mut found = ReplicaFeatures::default();
-        while !piece.is_empty() {
+        while !chunk.is_empty() {
             let length = match self.left {
-                0 => piece.iter().position(|byte| *byte == b'\n').map_or(piece.len(), |at| at + 1),
-                left => left.min(piece.len()),
+                0 => chunk.iter().position(|byte| *byte == b'\n').map_or(chunk.len(), |at| at + 1),
+                left => left.min(chunk.len()),
             };
-            let (part, rest) = piece.split_at(length);
+            let (part, rest) = chunk.split_at(length);
             self.start.extend_from_slice(&part[..length.min(KEPT - self.start.len())]);
-            piece = rest;
+            chunk = rest;
             if self.left > 0 {
                 self.left -= length;
                 if self.left == 0 {

@@ -75,7 +75,8 @@ fn join_stream(server: &Server) -> io::Result<()> {
         return Ok(());
     };
     let join = || -> CommandResult {
-        // Check again under the lock, because another replica may have attached the feed first.
+        // Check again under the lock, because another replica may have attached the replication
+        // feed to the change stream in the meantime.
         if !feed.can_attach_to_change_stream() {
             return Ok(());
         }

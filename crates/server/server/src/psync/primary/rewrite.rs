@@ -6,8 +6,9 @@
 //! ```
 //!
 //! With `appendonly no`, only the base file is written, as in Redis. Otherwise, a thread appends
-//! each committed change just after its reply. The store does not depend on these files, so the
-//! thread does not run forever, and it marks the files as outdated when it exits.
+//! each committed change just after the client has received its reply. The store does not depend on
+//! these files, so the thread does not keep them up to date indefinitely. When it exits, it marks
+//! the files as outdated.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -27,11 +28,11 @@ use crate::rdb_files::{
 };
 use crate::server::Server;
 
-/// Appending stops after this many bytes or the size of the base file, whichever is larger. Redis
-/// would start a new rewrite at that point.
+/// The server stops appending to the AOF once the appended data exceeds both this many bytes and
+/// the size of the base file. Redis would start a new rewrite at that point.
 const APPENDED_LENGTH: u64 = 64 << 20;
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
-/// Interval between appends while the base is written.
+/// How often new commands are appended while the AOF base file is still being written.
 const APPEND_INTERVAL: Duration = Duration::from_millis(10);
 /// The commands of the feed that change no data.
 const MESSAGES: [&str; 4] = ["PING", "PUBLISH", "SPUBLISH", "REPLCONF"];
@@ -212,8 +213,8 @@ fn rewrite_with_feed(server: &Server) -> io::Result<(IncrementalAof, u64)> {
     Ok((later, base_length))
 }
 
-/// Appends changes to the incremental file until it has grown by more than `length` bytes or must
-/// stop for another reason. Returns why it stopped.
+/// Appends changes to the incremental AOF file. Stops when the file has grown by more than `length`
+/// bytes or when something else prevents further appends, and returns the reason for stopping.
 fn follow(server: &Server, later: &mut IncrementalAof, length: u64) -> io::Error {
     let limit = later.length() + length;
     let mut synced = 0;

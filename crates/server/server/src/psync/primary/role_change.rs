@@ -42,7 +42,7 @@ impl RoleChangeState {
 /// threads are running.
 #[must_use]
 pub(crate) struct PendingPromotion {
-    /// A snapshot taken before the expiry clock started, or `None` if no key can expire.
+    /// A snapshot of the store from before key expiry was resumed, or `None` if no key can expire.
     keys: Option<Snapshot>,
 }
 
@@ -96,8 +96,8 @@ pub(crate) fn abandon_source_history(
 }
 
 impl PendingPromotion {
-    /// Removes the persisted position, and replicates the deletion of the keys that expired when
-    /// the clock started running.
+    /// Completes the promotion. This removes the persisted replication position, and replicates the
+    /// deletion of the keys that expired when the expiry clock resumed.
     ///
     /// # Errors
     /// Fails if a thread cannot be spawned.
@@ -119,8 +119,8 @@ impl PendingPromotion {
 fn find_expired(server: &Server, before: &Snapshot) {
     let databases = server.data.databases();
     for keyspace in databases.all().map(|database| databases.keyspace(database)) {
-        // If the scan stops on an error, a Redis replica still hides the remaining expired keys but
-        // does not free their memory.
+        // Stop scanning at the first error. A Redis replica is then not told to delete the
+        // remaining expired keys. It still hides them from clients, but does not free their memory.
         for key in before.iter(keyspace).keys().map_while(Result::ok) {
             if server.data.shutdown_signal().is_closing() {
                 return;

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use super::role_change;
 use crate::server::Server;
 
-/// Interval between checks of the acknowledgements.
+/// Interval between checks of the replicas' acknowledgements.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 const ABORTED: CommandError = CommandError::text("ERR Errors trying to SHUTDOWN. Check logs.");
@@ -117,7 +117,8 @@ impl ShutdownPauseToken {
             tracing::warn!(replica = address, offset, "replica may be missing the latest writes");
         }
         feed.close();
-        // Computing the final position also adds deletions for the last expired keys to the feed.
+        // As a side effect, computing the final replication position adds the deletions of any
+        // remaining expired keys to the feed.
         role_change::freeze_final_position(server);
         self.await_replicas(server)
     }

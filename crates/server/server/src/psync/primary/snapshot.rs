@@ -25,7 +25,8 @@ const REFUSAL_DELAY: Duration = Duration::from_secs(1);
 /// configured.
 ///
 /// # Errors
-/// Fails if the replica might not be able to load that format, after sending it the reason.
+/// If the replica might not be able to load that format, this sends the reason to the replica and
+/// fails.
 pub(super) fn choose_format(
     data: &Data,
     announced: ReplconfOptions,
@@ -80,8 +81,8 @@ fn refuse(data: &Data, text: String, to: &mut ClientChunkWriter<'_>) -> io::Resu
     Err(io::Error::other(text))
 }
 
-/// Sends the snapshot to a replica and returns the number of keys. `database` is the one selected
-/// in the stream that follows.
+/// Sends the snapshot to a replica and returns the number of keys sent. `database` is the database
+/// that is selected at the start of the replication stream that follows the snapshot.
 pub(super) fn send(
     primary: &Primary,
     client: &Client,
@@ -103,8 +104,8 @@ pub(super) fn send(
     let mark = random_id().map_err(io::Error::other)?;
     write!(to, "$EOF:{mark}\r\n")?;
     let written = dump.write_rdb(&mut *to, format, &settings)?;
-    // The replica detects the EOF marker only at the end of a read, so nothing may be sent after it
-    // until the replica acknowledges.
+    // The replica recognizes the EOF marker only if it forms the last bytes of a socket read.
+    // Nothing more may therefore be sent until the replica has acknowledged the snapshot.
     primary.feed.end_snapshot(client.id(), ReplicaPhase::Loading);
     to.write_all(mark.as_bytes())?;
     Ok(written.keys)

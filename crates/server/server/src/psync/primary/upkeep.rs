@@ -19,7 +19,8 @@ use super::{TICK, led_term};
 use crate::psync::primary::feed::{PendingWaitCommand, ReplicationFeed};
 use crate::server::Server;
 
-/// Polling interval for events that send no notification, namely commits and further expired keys.
+/// Polling interval for the two events that send no notification: a batch being committed, and more
+/// keys expiring.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Starts the maintenance thread if it is not already running.
@@ -60,8 +61,8 @@ fn run(server: &Server) {
 fn store_messages(data: &Data, feed: &ReplicationFeed) {
     if feed.has_messages()
         && let Some(mut state) = feed.lock_queue(data)
-        // Wait while all keys are locked, because `SWAPDB` allows no concurrent write to the head
-        // of the change stream.
+        // Postpone the write if all keys are locked, because the head of the change stream must not
+        // be written while `SWAPDB` is running.
         && !state.locks().are_all_keys_locked()
         && let Some(note) = feed.take_messages()
     {
@@ -83,8 +84,8 @@ fn answer_waits(server: &Server, waits: &mut Vec<PendingWaitCommand>) {
         if is_new {
             wait.offset = Some(server.primary.feed.last_change_offset());
         }
-        // Report zero replicas after `REPLICAOF`, because a snapshot may overwrite the writes
-        // regardless of what was acknowledged.
+        // If `REPLICAOF` has turned this server into a replica, report that no replicas have the
+        // writes. A snapshot may now overwrite those writes, even if they were acknowledged.
         let is_demoted = server.replica.is_read_only();
         let offset = wait.offset.filter(|_| !is_demoted);
         let count = offset.map(|offset| server.primary.feed.count_acked_replicas(offset));
@@ -132,8 +133,8 @@ impl Checks {
         if was_on && !server.primary.feed.is_enabled() {
             server.notifier.refresh_write_observer();
         }
-        // Disconnect dropped replicas from here, because their sender threads may be blocked until
-        // the replica reads.
+        // Disconnect dropped replicas on this thread. A replica's own sender thread cannot be
+        // relied on to do so, because it may be blocked until the replica reads more data.
         for (client, why) in checked.dropped {
             if !client.flags().killed.load(Ordering::Relaxed) {
                 tracing::warn!(replica = client.origin().peer_address(), why, "replica dropped");

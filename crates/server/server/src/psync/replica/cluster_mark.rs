@@ -89,10 +89,9 @@ pub(super) fn is_first_shard_leader(cluster: &ClusterHandle, term: Option<Term>)
 }
 
 /// Returns whether the cluster is still replicating from this source through this node.
-pub(super) fn is_replicating_from(cluster: &ClusterHandle, following: &SourceState) -> bool {
-    let is_wanted = |mark: ReplicaOfMarker| {
-        mark.source == following.source && mark.pace != CatchUpState::Ending
-    };
+pub(super) fn is_replicating_from(cluster: &ClusterHandle, source: &SourceState) -> bool {
+    let is_wanted =
+        |mark: ReplicaOfMarker| mark.source == source.source && mark.pace != CatchUpState::Ending;
     ReplicaOfMarker::from_cluster(cluster).is_some_and(is_wanted)
-        && is_first_shard_leader(cluster, following.term)
+        && is_first_shard_leader(cluster, source.term)
 }

@@ -16,7 +16,7 @@ use crate::psync::position::ReplicationPosition;
 
 /// Maximum time to wait for a reply during discovery.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// Maximum length of an answer, in bytes.
+/// Maximum length of a reply during discovery, in bytes.
 const MAX_ANSWER: u64 = 16 << 20;
 /// Maximum number of masters, each of which needs its own thread.
 const MAX_MASTERS: usize = 256;
@@ -28,8 +28,8 @@ const MAX_CONTACTS: usize = 8;
 pub(super) type Masters = BTreeMap<String, ReplicaOfAddress>;
 
 pub(super) struct MasterDiscovery {
-    /// The master name to ask the Sentinels for. Unless it was configured, this is `None` until a
-    /// Sentinel has reported its only master.
+    /// The name of the master to ask the Sentinels about. If no name was configured, this is `None`
+    /// until a Sentinel reports that it monitors exactly one master.
     name: Option<String>,
     /// The source address that the operator configured.
     source: ReplicaOfAddress,
@@ -64,7 +64,8 @@ impl MasterDiscovery {
         )
     }
 
-    /// Like [`query_masters`](MasterDiscovery::query_masters), but takes the result of an earlier connection attempt.
+    /// Like [`query_masters`](MasterDiscovery::query_masters), but takes the result of an earlier
+    /// connection attempt.
     pub fn query_masters_with_connection(
         &mut self,
         contact: Result<DiscoveryConnection, ReplicationFailure>,
@@ -121,8 +122,9 @@ impl MasterDiscovery {
     }
 }
 
-/// Returns whether the server at `address` responds, and either runs Aryavarth or was promoted from
-/// the replication history of `own`.
+/// Returns whether the server at `address` is a valid failover target. It must respond, and it must
+/// either run Aryavarth or be a promoted replica that shares the replication history of the
+/// position `own`.
 pub(super) fn is_valid_failover_target(
     address: &ReplicaOfAddress,
     config: &Config,
@@ -155,7 +157,8 @@ impl DiscoveryConnection {
     /// Logs in and returns the reply to `INFO`, which is empty if the user is only permitted to
     /// replicate.
     fn info(&mut self, config: &Config) -> Result<Info, ReplicationFailure> {
-        // A Sentinel may need no password, although its master does.
+        // A rejected login is not necessarily an error, because a Sentinel may have no password
+        // even if its master has one.
         let login =
             link::auth_command(config).map(|login| self.connection.request(&login)).transpose()?;
         match (self.connection.request(&cmd("INFO"))?, login) {

@@ -2,9 +2,9 @@
 //!
 //! The source may have extended a key's TTL with a command that has not arrived yet, and the key
 //! would be lost if it expired here first. The expiry clock is therefore frozen during a snapshot,
-//! while disconnected, and while the stream has a backlog. Otherwise it runs an hour late, to allow
-//! for delays that this server cannot detect. The source sends `DEL` for the keys that really
-//! expire.
+//! while disconnected, and while the stream has a backlog. At all other times it runs an hour
+//! behind real time, to allow for delays that this server cannot detect. The source sends `DEL` for
+//! the keys that really expire.
 //!
 //! After a restart with a stored offset, the clock is not started until the server has caught up.
 //!
@@ -27,8 +27,8 @@ const CAUGHT_UP_AFTER: u64 = 1_000;
 const MARGIN: u64 = 3_600_000;
 /// The expiry clock is considered stopped after this many milliseconds without progress.
 const STOPPED_AT: u64 = 10_000;
-/// Maximum time to wait for real time to catch up with the expiry clock. The clock can be further
-/// ahead only if a cluster node had the wrong time.
+/// Maximum time to wait for real time to catch up with the expiry clock. The expiry clock can be
+/// ahead by more than this only if a cluster node had the wrong time.
 const LONGEST_LEAD: Duration = Duration::from_secs(10);
 
 /// Detects whether the connection to one master has a backlog of unread commands.
@@ -45,29 +45,31 @@ pub(super) fn freeze_clock(data: &Data) {
 
 /// Waits until real time has caught up with the clock used for key expiry, which can be two seconds
 /// ahead after a crash. Otherwise, a key could expire here before the source extends its TTL.
-pub(super) fn wait_for_wall_clock_catch_up(data: &Data, following: &SourceState) {
+pub(super) fn wait_for_wall_clock_catch_up(data: &Data, source_state: &SourceState) {
     let ahead = data.now().0.saturating_sub(data.expiry_clock().unclamped_now().0);
-    following.end.wait_timeout(Duration::from_millis(ahead).min(LONGEST_LEAD));
+    source_state.end.wait_timeout(Duration::from_millis(ahead).min(LONGEST_LEAD));
 }
 
-/// Lets the expiry clock advance as far as the slowest master allows.
-pub(super) fn advance_expiry_clock(data: &Data, following: &SourceState) {
-    let slowest = following.min_over_masters(|master| master.caught_up_to);
+/// Lets the expiry clock advance as far as the slowest master allows, which is [`MARGIN`] before
+/// the time at which this replica was last known to have caught up with it.
+pub(super) fn advance_expiry_clock(data: &Data, source_state: &SourceState) {
+    let slowest = source_state.min_over_masters(|master| master.caught_up_to);
     data.expiry_clock().set_pause_time(slowest.max(Some(data.now())));
     if slowest > Some(UnixMillis(0)) {
         start(data);
     }
 }
 
-/// Advances this node's expiry clock while another node is keeping up with the source.
+/// Advances the expiry clock of a node that does not itself replicate from the source. Called as
+/// long as the node that does replicate is keeping up with the source.
 pub(super) fn advance_follower_expiry_clock(data: &Data) {
     let behind = UnixMillis(data.expiry_clock().unclamped_now().0.saturating_sub(MARGIN));
     data.expiry_clock().set_pause_time(Some(behind.max(data.now())));
 }
 
 /// Returns whether this server is keeping up with all masters.
-pub(super) fn has_caught_up(data: &Data, following: &SourceState) -> bool {
-    let slowest = following.min_over_masters(|master| master.caught_up_to).unwrap_or_default();
+pub(super) fn has_caught_up(data: &Data, source: &SourceState) -> bool {
+    let slowest = source.min_over_masters(|master| master.caught_up_to).unwrap_or_default();
     data.expiry_clock().unclamped_now().0.saturating_sub(slowest.0) < MARGIN + STOPPED_AT
 }
 
@@ -77,8 +79,8 @@ pub(super) fn resume_expiry_clock(data: &Data) {
     start(data);
 }
 
-/// Starts the expiry clock of a standalone server that has resumed its stream. A cluster manages
-/// its own clock.
+/// Starts the expiry clock of a standalone server that has resumed replication from its source. A
+/// cluster manages its own clock.
 fn start(data: &Data) {
     if data.cluster().is_none() {
         data.expiry_clock().set(0);

@@ -1,8 +1,8 @@
-//! Connects to a master and loads its snapshot, unless the master can resume the `stream` from this
-//! server's position.
+//! Connects to a master and loads its snapshot, unless the master can resume the replication stream
+//! (see `stream`) from this server's position.
 //!
-//! If this server has rejected a command, its data has diverged from the source, and only a new
-//! snapshot can repair it.
+//! If this server has rejected a replicated command, its data has diverged from the source, and
+//! only a new snapshot can repair it.
 
 use std::io;
 use std::sync::Arc;
@@ -50,7 +50,7 @@ pub(super) enum ReplicationFailure {
     /// the size of the snapshot alone.
     #[error("disk or index full: its snapshot needs about {} bytes and {} entries", needed.bytes, needed.records)]
     NoRoom { needed: SpaceEstimate },
-    /// New snapshots are needed even though no command was rejected.
+    /// The replica must load new snapshots, for a reason other than a rejected command.
     #[error("{0}")]
     Outdated(&'static str),
 }
@@ -214,7 +214,8 @@ impl<'r> MasterReplicator<'r> {
             pace,
             server.stats.replication(),
         )?;
-        // Redis waits for some seconds before it begins a snapshot.
+        // Clear the previous failure now instead of waiting for the snapshot, because Redis waits a
+        // few seconds before it starts one.
         *following.failure.lock() = None;
         let asked = self.position.as_ref().map(|it| (&*it.id, it.offset));
         let outcome = match input.request_stream(asked)? {
@@ -247,8 +248,8 @@ impl<'r> MasterReplicator<'r> {
         }
     }
 
-    /// Reclassifies a failure for the case where the next attempt needs a full snapshot. Such
-    /// attempts must be infrequent, to limit the load on the source.
+    /// Reclassifies a failure after which replication cannot resume without a new full snapshot.
+    /// Retries must then be infrequent, to limit the load on the source.
     fn without_resumption(&self, failure: ReplicationFailure) -> ReplicationFailure {
         match failure {
             ReplicationFailure::NoRoom { .. } if self.round.offset_tracker().is_some() => failure,
@@ -280,8 +281,8 @@ impl<'r> MasterReplicator<'r> {
         if let Some(ledger) = self.round.offset_tracker() {
             ledger.set_pending_snapshot_position(&server.data, position.clone());
         }
-        // Heartbeat errors are ignored, so the replacement continues even if the master has
-        // disconnected.
+        // Ignore errors from sending heartbeats, so that the snapshot still replaces the dataset if
+        // the master has disconnected.
         self.round.end_snapshot(master, || _ = input.get_mut().send_heartbeat())?;
         self.begin_at(&position);
         Ok(position)

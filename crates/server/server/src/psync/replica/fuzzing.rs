@@ -37,19 +37,23 @@ fn source() -> ReplicaOfAddress {
     ReplicaOfAddress { host: "source".to_owned(), port: 6379 }
 }
 
-/// Runs discovery against a source that sends `answers`, and returns the number of masters found.
-pub(crate) fn fuzz_discovery(config: &LiveConfig, answers: &[u8]) -> usize {
-    let stream = Box::new(Recorded(Cursor::new(answers.to_vec())));
+/// Runs discovery against a source that sends `source_replies`, and returns the number of masters
+/// found.
+pub(crate) fn fuzz_discovery(config: &LiveConfig, source_replies: &[u8]) -> usize {
+    let stream = Box::new(Recorded(Cursor::new(source_replies.to_vec())));
     let contact = DiscoveryConnection::from_transport(stream, source().host);
     let masters = MasterDiscovery::new(&source())
         .query_masters_with_connection(Ok(contact), &config.snapshot());
     masters.map_or(0, |masters| masters.len())
 }
 
-/// Parses `answers` as a master's snapshot and stream. Returns the resulting encoded commands and
-/// their count.
-pub(crate) fn fuzz_replication_stream(data: &Arc<Data>, answers: &[u8]) -> Option<(Vec<u8>, u64)> {
-    let stream = Box::new(Recorded(Cursor::new(answers.to_vec())));
+/// Parses `master_output` as a master's snapshot and stream. Returns the resulting encoded commands
+/// and their count.
+pub(crate) fn fuzz_replication_stream(
+    data: &Arc<Data>,
+    master_output: &[u8],
+) -> Option<(Vec<u8>, u64)> {
+    let stream = Box::new(Recorded(Cursor::new(master_output.to_vec())));
     let master = Arc::new(Master::new(source(), String::new()));
     let pace = BacklogDetector::new(Arc::clone(data));
     let mut input = MasterLink::from_transport(

@@ -18,8 +18,8 @@ use super::{ReplicaOfAddress, link, transport};
 const MAX_ANSWER: u64 = 16 << 20;
 
 /// Returns the definition of each of a master's indexes, or the reason why it cannot be created
-/// here. No command lists aliases, so they are found by probing `words`, the strings in the
-/// snapshot's index data.
+/// here. There is no command that lists aliases, so each string in `words` is tried as a possible
+/// alias. These strings come from the index data in the snapshot.
 ///
 /// # Errors
 /// Fails if the master does not respond.

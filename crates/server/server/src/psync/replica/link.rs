@@ -27,8 +27,8 @@ use super::{LinkState, Master};
 const BEAT: Duration = Duration::from_secs(1);
 /// Socket read timeout, after which the link sends any due heartbeat and advances the expiry clock.
 const READ_TIMEOUT: Duration = Duration::from_millis(100);
-/// The expiry clock stops after this long without data, because the network may be delaying
-/// commands.
+/// The expiry clock stops if no data has arrived from the master for this long, because the network
+/// may be delaying the master's commands.
 const LONGEST_SILENCE: Duration = Duration::from_secs(60);
 const BUFFER: usize = 256 << 10;
 
@@ -116,8 +116,8 @@ impl MasterLink {
         Ok(input)
     }
 
-    pub fn set_heartbeat(&mut self, beat: HeartbeatKind) {
-        self.beat = beat;
+    pub fn set_heartbeat(&mut self, kind: HeartbeatKind) {
+        self.beat = kind;
     }
 
     /// Records that all commands read so far have been applied.

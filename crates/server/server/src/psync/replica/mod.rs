@@ -70,8 +70,8 @@ pub(crate) fn configure_as_replica(server: &Server, source: ReplicaOfAddress) {
     set_source(server, source, None);
 }
 
-/// Starts replicating from the source given to [`configure_as_replica`], unless a client has sent `REPLICAOF`
-/// since then.
+/// Starts replicating from the source given to [`configure_as_replica`], unless a client has sent
+/// `REPLICAOF` since then.
 ///
 /// # Errors
 /// Fails if the thread cannot be spawned.
@@ -129,11 +129,11 @@ const INCOMPLETE: CommandError = CommandError::text(
 ///
 /// # Errors
 /// Fails if Redis data files are currently being loaded.
-pub(crate) fn replica_of(server: &Arc<Server>, order: ReplicaOfAction) -> CommandResult {
-    match (&server.cluster, order) {
-        (Some(cluster), order) => supervisor::replica_of(server, cluster, &order),
+pub(crate) fn replica_of(server: &Arc<Server>, action: ReplicaOfAction) -> CommandResult {
+    match (&server.cluster, action) {
+        (Some(cluster), action) => supervisor::replica_of(server, cluster, &action),
         (None, ReplicaOfAction::Follow(source)) => follow(server, source),
-        (None, order) => make_independent(server, &order),
+        (None, action) => make_independent(server, &action),
     }
 }
 

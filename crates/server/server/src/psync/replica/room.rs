@@ -30,7 +30,8 @@ pub(super) struct SpaceEstimate {
     pub records: u64,
 }
 
-/// Estimates a snapshot's total space requirement from the part that has been stored.
+/// Estimates the total space that an incoming snapshot needs, by extrapolating from the part that
+/// has been stored so far.
 pub(super) struct SpaceEstimator {
     before: Stats,
 }
@@ -40,19 +41,19 @@ impl SpaceEstimator {
         SpaceEstimator { before: data.store_stats() }
     }
 
-    /// Estimates the space for a snapshot of `length` bytes, of which roughly the first `stored`
-    /// are in the store.
-    pub fn estimate(&self, data: &Data, stored: u64, length: u64) -> SpaceEstimate {
-        // A small snapshot can be rejected in its first batches, which leaves nothing to
-        // extrapolate from.
-        if stored == 0 {
-            return SpaceEstimate { bytes: length, records: 0 };
+    /// Estimates the space needed for a snapshot of `snapshot_bytes` bytes, by extrapolating from
+    /// the roughly `stored_bytes` bytes that have been loaded so far.
+    pub fn estimate(&self, data: &Data, stored_bytes: u64, snapshot_bytes: u64) -> SpaceEstimate {
+        // If the very first batches of a small snapshot were rejected, nothing has been stored, so
+        // there is no basis for extrapolating.
+        if stored_bytes == 0 {
+            return SpaceEstimate { bytes: snapshot_bytes, records: 0 };
         }
         let now = data.store_stats();
-        let factor = length as f64 / stored as f64;
+        let factor = snapshot_bytes as f64 / stored_bytes as f64;
         let whole = |now: u64, before| (now.saturating_sub(before) as f64 * factor) as u64;
         SpaceEstimate {
-            bytes: whole(now.live_bytes, self.before.live_bytes).max(length),
+            bytes: whole(now.live_bytes, self.before.live_bytes).max(snapshot_bytes),
             records: whole(now.keys, self.before.keys),
         }
     }

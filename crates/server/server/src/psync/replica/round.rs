@@ -73,7 +73,9 @@ pub(super) fn run_replication_loop(server: &Arc<Server>, following: &SourceState
         });
         let Err(mut error) = outcome else { return };
         if let ReplicationFailure::NoRoom { needed } = error {
-            // If the data had already been deleted, an immediate retry would fail in the same way.
+            // Delete the existing data to make room, and then retry immediately. If the data had
+            // already been deleted, wait before retrying, because an immediate retry would fail in
+            // the same way.
             let was_empty = server.loading.is_serving_suspended();
             match room::clear_data_to_fit_snapshot(server, following, needed) {
                 Ok(()) if was_empty => {}
@@ -96,9 +98,10 @@ pub(super) fn run_replication_loop(server: &Arc<Server>, following: &SourceState
     }
 }
 
-/// Waits for operations that began before `REPLICAOF` or a restart and may still change the data.
+/// Waits for all operations that may still change the data and that began before the `REPLICAOF`
+/// command or the restart.
 fn await_last_change(server: &Server, following: &SourceState) {
-    // Flush the write queues before listing the jobs that write, because a command that holds a
+    // Flush the write queues before listing the pending write jobs, because a command that holds a
     // queue's lock may be about to start such a job.
     server.data.propose_all_open_batches();
     server.jobs.pending_write_jobs().wait_until_finished();
@@ -110,8 +113,9 @@ fn await_last_change(server: &Server, following: &SourceState) {
 }
 
 impl ReplicationAttempt<'_> {
-    /// Returns the offset tracker if a single position describes the dataset, which requires a
-    /// standalone server with one master.
+    /// Returns the offset tracker if the state of the whole dataset corresponds to a single
+    /// replication position. That is the case only for a standalone server that replicates from one
+    /// master.
     pub fn offset_tracker(&self) -> Option<&OffsetTracker> {
         (self.server.cluster.is_none() && self.masters == 1).then_some(&*self.server.replica.ledger)
     }
@@ -228,8 +232,8 @@ impl ReplicationAttempt<'_> {
             }
             return Ok(());
         };
-        // Do not commit if another node has stopped replication, because clients may have written
-        // before the replacement began.
+        // Do not commit the dataset replacement if another node has stopped replication. Clients
+        // may then have written data before the replacement began, and committing would discard it.
         let cluster = self.server.cluster.as_deref();
         if cluster
             .is_some_and(|cluster| !cluster_mark::is_replicating_from(cluster, self.following))

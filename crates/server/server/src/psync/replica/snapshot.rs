@@ -24,8 +24,9 @@ use crate::rdb_files::{
 use crate::replacement::StagingLoader;
 use crate::server::Server;
 
-/// Stages a snapshot. Returns the database selected in the stream that follows, and whether the
-/// master's flushes also drop search indexes.
+/// Loads a snapshot into the staging databases. Returns the database that is selected at the start
+/// of the subsequent replication stream, and a detector that tells whether the master's flush
+/// commands also drop search indexes.
 ///
 /// # Errors
 /// Fails if the snapshot is incomplete, contains data that this server cannot store, or does not
@@ -106,8 +107,9 @@ pub(super) fn stage_snapshot(
             server.loading.loaded_bytes.fetch_add(added, Ordering::Relaxed);
         }
     }
-    // Load the index definitions last, because a Redis that once replicated from this server may
-    // hold older definitions among its libraries.
+    // Load the index definitions last, so that they take precedence. If the source is a Redis
+    // server that once replicated from this server, its function libraries may contain older index
+    // definitions.
     for definition in definitions {
         let load = definition.to_entry().restore_command(ConflictPolicy::Replace);
         loader.add(&load.to_resp_bytes(), snapshot.offset()).map_err(refused)?;

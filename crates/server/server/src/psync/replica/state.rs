@@ -42,10 +42,10 @@ impl StopSignal {
         *self.is_given.lock()
     }
 
-    /// Sleeps for `span` or until the signal is raised. Returns whether the thread must stop.
-    pub fn wait_timeout(&self, span: Duration) -> bool {
+    /// Sleeps for `timeout` or until the signal is raised. Returns whether the thread must stop.
+    pub fn wait_timeout(&self, timeout: Duration) -> bool {
         let mut is_given = self.is_given.lock();
-        self.given.wait_while_for(&mut is_given, |is_given| !*is_given, span);
+        self.given.wait_while_for(&mut is_given, |is_given| !*is_given, timeout);
         *is_given
     }
 }
@@ -60,8 +60,8 @@ pub(crate) struct SourceState {
     /// Why the last replication attempt failed, or `None` once a new attempt has connected.
     pub failure: Mutex<Option<String>>,
     pub end: StopSignal,
-    /// In a cluster, the term in which this node leads shard 1. It must not apply replicated writes
-    /// in any other term.
+    /// In a cluster, the term in which this node leads shard 1. The node must not apply replicated
+    /// writes in any other term.
     pub term: Option<Term>,
     /// When replication from this source began, on the monotonic clock.
     began: Duration,
@@ -89,8 +89,8 @@ pub(crate) struct MasterStatus {
     pub offset: Option<u64>,
     /// The replication id of the master, to which `offset` refers.
     pub history: Option<String>,
-    /// The time up to which keys may safely expire on this replica. No command still in transit
-    /// from the master can extend an earlier deadline.
+    /// The time up to which keys may safely expire on this replica. If a key's deadline is before
+    /// this time, no command that is still in transit from the master can extend it.
     pub caught_up_to: UnixMillis,
     /// A handle to the socket, which other threads shut down to interrupt a blocked read.
     pub socket: Option<TcpStream>,
@@ -118,8 +118,9 @@ impl SourceState {
         linked.len()
     }
 
-    /// Returns the address of the first master, falling back to the source's. The real master must
-    /// be reported, because Sentinels reconfigure any replica that names a different one.
+    /// Returns the address of the first master, or the address of the replication source if no
+    /// master is known. It is important to report the actual master, because Sentinels reconfigure
+    /// any replica that reports a different one.
     pub fn master_address(&self) -> ReplicaOfAddress {
         self.masters.lock().first().map_or_else(|| self.source.clone(), |master| master.address())
     }
@@ -221,10 +222,11 @@ impl Replica {
         self.following.lock().clone()
     }
 
-    /// Returns the replication offset, using the persisted one before the first connection.
-    /// Sentinels promote the replica with the highest offset.
-    pub fn offset(&self, following: &SourceState) -> Option<u64> {
-        following.offset().or_else(|| Some(self.ledger.position()?.offset))
+    /// Returns the current replication offset, or the persisted offset if the replica has not
+    /// connected yet. The fallback matters because Sentinels promote the replica with the highest
+    /// offset.
+    pub fn offset(&self, source: &SourceState) -> Option<u64> {
+        source.offset().or_else(|| Some(self.ledger.position()?.offset))
     }
 
     /// Stops the replication thread. Replication resumes the next time the server starts.

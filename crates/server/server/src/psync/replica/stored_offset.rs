@@ -39,11 +39,11 @@ use parking_lot::Mutex;
 use crate::psync::position::{OffsetAccuracy, ReplicationPosition};
 use crate::rdb_files::is_permanent_error;
 
-/// The empty request that precedes each replicated command or transaction. A source cannot send
-/// one, and it gets no reply.
+/// An empty request that is inserted before each replicated command or transaction to mark its
+/// start. It gets no reply, and cannot be confused with a request from the replication source.
 pub(super) const COMMAND_BOUNDARY_MARKER: &[u8] = b"*0\r\n";
-/// Batches of at least this many bytes get no position record, because the store accepts a very
-/// large value only at the end of a batch.
+/// No replication position record is appended to a batch of this many bytes or more. The batch may
+/// end with a very large value, which the store accepts only as the last operation of a batch.
 const LONGEST_BATCH: u64 = MAX_SEGMENT_SIZE / 2;
 
 const STOPPED: CommandError =
@@ -69,14 +69,14 @@ struct Entries {
     stamped: Option<ReplicationPosition>,
     /// Whether the position was set explicitly and has not been written with any batch since.
     is_unstored: bool,
-    /// The end positions of the commands and transactions that have been sent to the worker but
-    /// have not started.
+    /// For each command or transaction that has been sent to the worker but has not started yet,
+    /// the position in the replication stream at which it ends.
     expected: VecDeque<ReplicationPosition>,
     /// The end position of the most recently started command or transaction.
     running: Option<ReplicationPosition>,
-    /// The position of a snapshot whose replacement is about to be committed.
+    /// The replication position of a snapshot that is about to be committed as the new dataset.
     of_snapshot: Option<ReplicationPosition>,
-    /// Whether the batch that is proposed next changes the data.
+    /// Whether the next batch to be proposed modifies the dataset.
     has_effects: bool,
 }
 
@@ -86,7 +86,8 @@ impl OffsetTracker {
         self.entries.lock().position.clone()
     }
 
-    /// Sets the dataset's position. No replicated command may be in flight.
+    /// Sets the dataset's replication position. This must not be called while a replicated command
+    /// is in flight.
     pub fn start_tracking(&self, data: &Data, position: ReplicationPosition) {
         if self.switch_on(data) {
             let mut entries = self.entries.lock();
@@ -96,8 +97,8 @@ impl OffsetTracker {
         }
     }
 
-    /// Sets the position to store with the batch that commits a dataset replacement. Without this
-    /// call, that batch has no position.
+    /// Sets the replication position to store with the batch that commits a dataset replacement. If
+    /// this is not called, no position is stored with that batch.
     pub fn set_pending_snapshot_position(&self, data: &Data, position: ReplicationPosition) {
         if self.switch_on(data) {
             self.entries.lock().of_snapshot =
@@ -143,8 +144,8 @@ impl OffsetTracker {
         self.is_stopped.store(false, Ordering::Relaxed);
     }
 
-    /// Returns whether the persisted position is out of date, not counting trailing commands that
-    /// wrote nothing.
+    /// Returns whether the persisted replication position is out of date. Commands that arrived
+    /// after that position but wrote nothing do not make it out of date.
     pub fn is_stored_position_stale(&self) -> bool {
         let entries = self.entries.lock();
         let fit = |position: &Option<ReplicationPosition>| position.as_ref().map(|it| it.fit);
@@ -172,7 +173,8 @@ impl OffsetTracker {
 
 /// Methods called while the server executes the replicated commands.
 impl OffsetTracker {
-    /// Handles a [`COMMAND_BOUNDARY_MARKER`], which ends the previous command or transaction and starts the next.
+    /// Handles a [`COMMAND_BOUNDARY_MARKER`], which ends the previous command or transaction and
+    /// starts the next.
     pub fn begin_next_command(&self) {
         let mut entries = self.entries.lock();
         self.advance(&mut entries);
@@ -187,12 +189,12 @@ impl OffsetTracker {
         self.pass_writer(&mut entries);
     }
 
-    /// Advances the position for a command that ran on another thread. Call this before it proposes
-    /// its batch to `queue`.
+    /// Advances the replication position past a command that ran on another thread. Call this
+    /// before the command proposes its batch to `queue`.
     pub fn record_commit(&self, queue: &mut QueueState) {
         if self.is_on.load(Ordering::Relaxed) {
-            // The open batch does not contain this command, so propose it before advancing the
-            // position. An error can be ignored here, because it is reported to that batch's
+            // The open batch does not contain this command, so propose that batch before advancing
+            // the position. An error can be ignored here, because it is reported to that batch's
             // writers.
             let _ = queue.flush_for_large_command();
             let mut entries = self.entries.lock();
@@ -214,14 +216,15 @@ impl OffsetTracker {
     /// Checks that replicated commands may still write.
     ///
     /// # Errors
-    /// Fails if an earlier command has failed, because a later write would invalidate the position.
+    /// Fails if an earlier command has failed, because after another write the data would no longer
+    /// match the replication position.
     pub fn check_writable(&self) -> CommandResult {
         if self.is_stopped.load(Ordering::Relaxed) { Err(STOPPED) } else { Ok(()) }
     }
 
     /// Prepares for a change that is neither part of a batch nor idempotent, such as `SWAPDB`. If
-    /// the server crashes before the command or its transaction finishes, it will need a new
-    /// snapshot. The caller must have locked all keys.
+    /// the server crashes before the command or its transaction finishes, the server will need a
+    /// new snapshot from its primary. The caller must have locked all keys.
     ///
     /// # Errors
     /// Fails if the store is not accepting writes.
@@ -304,8 +307,8 @@ fn commits_replacement(operation: Operation<'_>) -> bool {
 }
 
 /// Returns whether an operation changes keys that clients can see. Writes to collection elements do
-/// not count, because they only become visible through a write to the collection's own key, or
-/// through a command whose position is already tracked.
+/// not count. They only become visible through a write to the collection's own key, or through a
+/// command whose position in the replication stream is already tracked.
 fn changes_keys(Operation { keyspace, .. }: Operation<'_>) -> bool {
     ![ELEMENTS.number, CHANGES.number].contains(&keyspace) && !is_staged(keyspace)
 }

@@ -1,4 +1,5 @@
-//! Applies the commands of a master, and acknowledges those that are committed here.
+//! Applies the commands received from a master, and acknowledges them once they have been committed
+//! locally.
 
 use std::io;
 use std::time::Duration;
@@ -21,15 +22,15 @@ use crate::server::Server;
 
 /// The encoded prefix of `REPLCONF GETACK *`, with which the source requests an acknowledgement.
 const GETACK: &[u8] = b"*3\r\n$8\r\nREPLCONF\r\n";
-/// Minimum interval between persisting an offset that has advanced only through non-writing
-/// commands such as `PING`.
+/// Minimum interval between saves of the replication offset, when only commands that write nothing
+/// (such as `PING`) have advanced it.
 const STORE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct MasterStream<'s> {
     server: &'s Server,
     master: &'s Master,
     ledger: Option<&'s OffsetTracker>,
-    /// The index of this master, if there are several.
+    /// The index of this master within the source cluster, if the source has several masters.
     number_in_cluster: Option<usize>,
     commands: AofCommandReader<MasterConnection>,
     applier: CommandApplier<'s>,
@@ -78,7 +79,7 @@ impl<'s> MasterStream<'s> {
     /// when this returns.
     pub fn run(mut self) -> Result<(), ReplicationFailure> {
         let outcome = match self.receive() {
-            // Still apply the commands that arrived before the connection broke.
+            // Apply the commands that arrived before the connection broke, despite the failure.
             Err(ReplicationFailure::Broken(why)) => {
                 self.flush(0).and(Err(ReplicationFailure::Broken(why)))
             }
@@ -94,9 +95,11 @@ impl<'s> MasterStream<'s> {
     }
 
     fn receive(&mut self) -> Result<(), ReplicationFailure> {
-        // Flush the initial `SELECT`, to verify that the database exists before any write follows.
+        // Apply the initial `SELECT` now, to verify that the database exists before any writes are
+        // applied.
         self.flush(0)?;
-        // The master sends commands only after the first acknowledgement.
+        // Send an acknowledgement now, because the master does not send commands until it has
+        // received one.
         self.commands.get_mut().get_mut().send_heartbeat()?;
         loop {
             if self.commands.get_mut().buffer().is_empty() {
@@ -114,7 +117,8 @@ impl<'s> MasterStream<'s> {
             }
             *self.position = end;
             if matches!(demand, Demand::Acknowledgement) {
-                // `WAIT` at the source counts this server only when its writes are durable here.
+                // Flush before acknowledging, so that a `WAIT` on the source counts this server
+                // only once the replicated writes are durable here.
                 self.flush(0)?;
                 self.commands.get_mut().get_mut().send_heartbeat()?;
             }
@@ -195,8 +199,8 @@ fn selected_by(server: &Server, unit: &[u8]) -> Option<u64> {
 /// Filters the commands in `batch[start..]`, which come from one of several masters, and returns
 /// how many remain.
 ///
-/// All masters have the same functions and indexes, so commands for these are kept only from the
-/// first master.
+/// All masters have the same functions and indexes, so commands that change functions or indexes
+/// are kept only if they come from the first master.
 fn filter_of_cluster(
     batch: &mut Vec<u8>,
     start: usize,
@@ -209,8 +213,8 @@ fn filter_of_cluster(
         if words.matches_keyword(0, "FLUSHALL") || words.matches_keyword(0, "FLUSHDB") {
             outdated = Some("a master of its cluster has removed all its keys");
         } else if words.matches_keyword(0, "RESTORE-ASKING") {
-            // A migrated key cannot be replicated safely, because its deletion on the old master
-            // could arrive after this restore.
+            // A key that is migrating between masters cannot be replicated safely, because the old
+            // master's deletion of the key could arrive after the new master's `RESTORE-ASKING`.
             outdated = Some("slots of its cluster are moving");
         } else if master == 0
             || !(words.matches_keyword(0, "FUNCTION") || words[0].starts_with(b"FT."))

@@ -31,7 +31,7 @@ use crate::server::Server;
 const TICK: Duration = Duration::from_millis(5);
 /// Polling interval while the cluster has no replication source.
 const IDLE_TICK: Duration = Duration::from_millis(100);
-/// How long `REPLICAOF` waits to take effect on this node.
+/// How long a `REPLICAOF` command waits for its change to take effect on this node.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 const PENDING: CommandError = CommandError::text(
@@ -42,7 +42,8 @@ struct Supervisor<'s> {
     server: &'s Arc<Server>,
     cluster: &'s ClusterHandle,
     leadership: Leadership,
-    /// The source that this node is replicating from, and the term in which it leads shard 1.
+    /// The source that this node is replicating from, and the term in which this node leads shard
+    /// 1.
     duty: Option<(ReplicaOfAddress, Term)>,
 }
 
@@ -106,8 +107,8 @@ pub(super) fn replica_of(
 }
 
 impl Supervisor<'_> {
-    /// Brings this node in line with the cluster's replication marker, and returns the delay before
-    /// the next check.
+    /// Starts or stops replication on this node to match the cluster's `ReplicaOfMarker`. Returns
+    /// the delay before the next check.
     fn step(&mut self) -> Duration {
         let server = self.server;
         let Some(shared) = ReplicaOfMarker::from_cluster(self.cluster) else {
@@ -139,7 +140,8 @@ impl Supervisor<'_> {
         IDLE_TICK
     }
 
-    /// Starts or stops the replication thread to match `duty`.
+    /// Starts or stops the replication thread as needed. `duty` holds the source to replicate from
+    /// and this node's leadership term, or is `None` if this node should not replicate.
     fn assign(&mut self, duty: Option<(ReplicaOfAddress, Term)>) {
         if duty == self.duty {
             return;
@@ -160,7 +162,8 @@ impl Supervisor<'_> {
         });
     }
 
-    /// Lets the other nodes know whether keys may expire.
+    /// Tells the other nodes whether this node has caught up with the replication source, which
+    /// determines whether keys may expire.
     fn report_pace(&self, shared: &ReplicaOfMarker) -> CommandResult {
         let following = self.server.replica.source_state();
         let has_caught_up =

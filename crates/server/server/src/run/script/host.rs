@@ -23,10 +23,11 @@ use crate::run::unit::ExecutionTimeBudget;
 use crate::run::{ResolvedCommand, Resolver, ServerContext, denial};
 use crate::scripting::running::RunningScript;
 
-/// Number of periodic checks that a script may pass on a worker before it moves to its own thread.
+/// A running script is interrupted periodically to check its limits. After this many checks, a
+/// script that runs on a worker is moved to its own thread.
 const CHECKS_ON_WORKER: u32 = 1000;
-/// Maximum size in bytes of a Lua string or table while a script runs on a worker. Lua can process
-/// a whole string in one uninterruptible instruction.
+/// Maximum size in bytes of a Lua string or table while a script runs on a worker. The limit is
+/// needed because a single Lua instruction can process a whole string and cannot be interrupted.
 const LONGEST_ON_WORKER: usize = 1 << 20;
 
 /// The restrictions and privileges that apply to a running script.
@@ -67,11 +68,11 @@ pub(super) struct ScriptHost<'h, 'c, 's> {
     /// The error that aborts the script. Once this is set, no further command runs, even if the
     /// script catches the error.
     stop: Option<CommandError>,
-    /// Number of change notifications in the open batch that need no further memory accounting,
-    /// because they were already charged or predate the script.
+    /// Number of change notifications in the open batch that do not need to be charged to the
+    /// memory budget. They were either charged already or added before the script started.
     charged_notes: Option<usize>,
-    /// The last command's error, which is not yet in the statistics. Counting is deferred so that
-    /// it is not counted twice if the script fails with it.
+    /// The last command's error, which is not yet in the statistics. It is added later, to avoid
+    /// counting it twice if the script itself fails with the same error.
     uncounted: Option<String>,
 }
 
@@ -144,8 +145,9 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         }
     }
 
-    /// Counts an error reply returned by the script, unless it is the last command's error, which
-    /// is counted separately.
+    /// Adds an error reply returned by the script to the error statistics. If the script merely
+    /// passed on the error of its last command, the error is skipped here, because it is counted
+    /// separately.
     #[cold]
     fn count_returned(&mut self, error: &str) {
         if self.uncounted.as_deref() != Some(error) {
@@ -226,8 +228,8 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
     }
 
     /// Checks that the server still accepts writes. If it has become a replica while the script was
-    /// running, the whole request is rolled back, because scripts written for Redis never see a
-    /// role change between their writes.
+    /// running, the whole request is rolled back. In Redis, the role never changes between two
+    /// writes of a script, so scripts do not expect that.
     fn check_writable(&mut self) -> CommandResult {
         self.cx.server().check_writable(self.cx.session.request_origin()).map_err(|error| {
             let has_own_batch = !self.cx.turn.unit.is_on_worker()
@@ -256,8 +258,8 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         let session = &mut *self.cx.session;
         let server = self.cx.turn.server;
         if session.request_origin().is_trusted() {
-            // A script replayed from a file or a replication source may access data but nothing
-            // else.
+            // A script replayed from a file or a replication source may only run commands that read
+            // or write data.
             let reads = spec.flags.contains(Flags::READONLY) || spec.is_same_everywhere;
             return if reads { Ok(()) } else { spec.check_replayable().map_err(CommandError::new) };
         }
@@ -314,8 +316,8 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             return Err(RestartReason::OtherThread.into());
         }
         let is_write = spec.flags.contains(Flags::WRITE);
-        // A full disk does not stop a script that has already written, just as `maxmemory` does not
-        // in Redis.
+        // A script that has already written may keep writing even if the disk is full. Redis treats
+        // `maxmemory` in the same way.
         let may_store = self.has_written || self.rights.ignores_data_limit;
         self.has_written |= is_write;
         if let Some(running) = self.running
@@ -431,12 +433,15 @@ const STALE_REPLICA: CommandError =
     CommandError::text("ERR Can not execute the command on a stale replica");
 const READ_ONLY: CommandError =
     CommandError::text("ERR Write commands are not allowed from read-only scripts.");
-/// The error for accessing a key outside the script's shard, which rolls the script back. Redis
-/// Cluster differs in two ways: it accepts any key on the same node, and it keeps the earlier
-/// writes after this error.
+/// The error returned when a script accesses a key outside its shard. This error rolls the script
+/// back.
+///
+/// Redis Cluster differs in two ways: it accepts any key on the same node, and it keeps the
+/// script's earlier writes after this error.
 const NOT_LOCAL: CommandError =
     CommandError::limit("ERR Script attempted to access a non local key in a cluster node");
-/// The error for a key in another slot. It also rolls the script back, so that the outcome does not
-/// depend on which slots share a shard.
+/// The error returned when a script accesses a key in a different hash slot. The script is also
+/// rolled back, so that the outcome does not depend on whether the two slots belong to the same
+/// shard.
 const OTHER_SLOT: CommandError =
     CommandError::limit("ERR Script attempted to access keys that do not hash to the same slot");

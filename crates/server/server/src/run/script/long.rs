@@ -28,7 +28,7 @@ struct LongScript {
     resolver: Resolver,
 }
 
-/// Starts a program on another thread, while the connection waits.
+/// Starts a script or function on another thread. The connection waits until it finishes.
 pub(super) fn offload_script(
     cx: &mut ServerContext<'_, '_>,
     program: Program,

@@ -127,7 +127,8 @@ impl OffloadedRequest for LongTransaction {
         Ok(true)
     }
 
-    /// Uses the session that the connection has lent, and restores it if the transaction fails.
+    /// Runs `work` in the session borrowed from the connection, and restores the session's previous
+    /// state if the transaction fails.
     fn with_session(
         &self,
         server: &Server,

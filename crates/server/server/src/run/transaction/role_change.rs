@@ -5,8 +5,8 @@
 //!  MULTI, SLAVEOF …, CONFIG REWRITE, CLIENT KILL TYPE normal, CLIENT KILL TYPE pubsub, EXEC
 //! ```
 //!
-//! `REPLICAOF` waits for the old source's writes, so it must hold neither a worker nor a queue. The
-//! other commands use no keys and need no lock.
+//! `REPLICAOF` waits for the writes from the old replication source, so it must not occupy a worker
+//! or hold the lock of a write queue. The other commands use no keys and need no lock.
 
 use aryavarth_acl::spec::{CommandProperties, CommandSpec, SpecialCommand};
 use aryavarth_connections::session::Transaction;

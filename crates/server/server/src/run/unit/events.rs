@@ -1,7 +1,8 @@
-//! Buffers a script's or transaction's keyspace events that are not tied to a write, such as
-//! `keymiss`.
+//! Buffers keyspace events that are not tied to a write, such as `keymiss`, while a script or
+//! transaction runs.
 //!
-//! A run never changes threads, so the buffer is thread-local and adds no cost to single commands.
+//! Each execution of a script or transaction stays on one thread, so the buffer is thread-local and
+//! adds no cost to single commands.
 
 use std::cell::RefCell;
 
@@ -9,8 +10,9 @@ use aryavarth_connections::notify::Notifier;
 use aryavarth_settings::KeyEvents;
 use aryavarth_topology::Database;
 
-/// Maximum bytes of events to hold until the commit. Beyond this, they are sent early, because a
-/// script may never finish.
+/// Maximum total size, in bytes, of the keyspace events that are buffered until the commit. Once
+/// this is exceeded, the events are sent early, because a script that never finishes would
+/// otherwise grow the buffer without limit.
 const MAX_HELD: usize = 1 << 20;
 
 thread_local! {
@@ -33,8 +35,8 @@ impl BufferedKeyspaceEvents {
     }
 }
 
-/// Runs `work` and returns the events that it produced, if any. In a nested call, they are left for
-/// the outer call.
+/// Runs `work` and returns the keyspace events that it produced, if any. If calls are nested, the
+/// events are returned only by the outermost call.
 #[inline]
 pub(super) fn capture_events<R>(work: impl FnOnce() -> R) -> (R, Option<BufferedKeyspaceEvents>) {
     let is_nested = HELD.with_borrow(Option::is_some);

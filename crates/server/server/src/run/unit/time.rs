@@ -38,7 +38,7 @@ pub(super) struct DedicatedThreadState {
     /// The thread's CPU time when the request started.
     before: Duration,
     used: Duration,
-    /// When `used` was read, by the monotonic clock.
+    /// The monotonic time at which `used` was last measured.
     read_at: Duration,
     is_busy: bool,
     has_killed_script: bool,
@@ -68,8 +68,8 @@ impl DedicatedThreadState {
     }
 }
 
-/// The time budget of a script or transaction. Timing starts at the first command or check, which
-/// saves a clock read.
+/// The time budget of a script or transaction. To save a clock read, timing does not start until
+/// the first command runs or the budget is first checked.
 pub(crate) struct ExecutionTimeBudget {
     user: User,
     stopwatch: Option<WorkerStopwatch>,
@@ -118,8 +118,9 @@ impl ExecutionTimeBudget {
 }
 
 impl UnitOfWork<'_> {
-    /// Prevents any further scripts in this transaction, so that one `SCRIPT KILL` stops a
-    /// transaction of many endless scripts.
+    /// Records that a script was killed, which prevents any further scripts from running in this
+    /// transaction. A single `SCRIPT KILL` therefore stops a transaction even if it contains many
+    /// endless scripts.
     pub fn record_killed_script(&mut self) {
         self.thread.iter_mut().for_each(|thread| thread.has_killed_script = true);
     }
@@ -133,23 +134,23 @@ impl UnitOfWork<'_> {
 }
 
 impl ServerContext<'_, '_> {
-    /// Checks whether the request may continue. Scripts call this every thousand instructions, and
-    /// their transactions before each command.
+    /// Checks whether the request may continue. A script calls this every thousand instructions. A
+    /// transaction that contains scripts also calls it before each command.
     ///
     /// # Errors
     /// Returns the reason why the request must be rolled back.
-    pub(crate) fn check_limits(&mut self, allowance: &mut ExecutionTimeBudget) -> CommandResult {
+    pub(crate) fn check_limits(&mut self, time_budget: &mut ExecutionTimeBudget) -> CommandResult {
         let server = self.server();
         self.data_context().work_budget().check_client_alive()?;
         let Some(thread) = &mut self.turn.unit.thread else {
-            let is_over = allowance.must_leave_worker(clock::monotonic_now());
+            let is_over = time_budget.must_leave_worker(clock::monotonic_now());
             return if is_over { Err(RestartReason::OtherThread.into()) } else { Ok(()) };
         };
         let used = thread.cpu_time();
         let threshold = server.config.hot_settings().busy_reply_threshold();
         let queue_id = self.call.queue_id;
-        // Pause the reader at each check. Otherwise the store could not reclaim any space until the
-        // request finished.
+        // Briefly release the store reader at each check. Otherwise the store could not reclaim any
+        // space until the request finished.
         self.turn.access.with_paused_reader(|| {
             if !thread.is_busy && threshold.is_some_and(|threshold| used >= threshold) {
                 thread.is_busy = true;
@@ -167,7 +168,7 @@ impl ServerContext<'_, '_> {
         {
             return Err(LEADERSHIP_LOST);
         }
-        if allowance.used_at(used) > allowance.on_own_thread(threshold) {
+        if time_budget.used_at(used) > time_budget.on_own_thread(threshold) {
             Err(TOO_LONG)
         } else {
             Ok(())

@@ -34,8 +34,8 @@ fn write(store: &KvStore, round: u32) {
     store.checkpoint().unwrap();
 }
 
-/// Copies the store while writing to it during the first steps. Returns the result and the number
-/// of the last write round.
+/// Copies the store, and performs a round of writes during each of the first two steps of the copy.
+/// Returns the result of the copy and the number of the last round.
 fn copy_beside_writes(disk: &TransientDisk, store: &KvStore) -> (io::Result<()>, u32) {
     let round = Cell::new(0);
     let copied = disk.copy_files(&|| {

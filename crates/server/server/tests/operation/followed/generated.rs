@@ -106,8 +106,8 @@ fn send(client: &mut Connection, commands: &[Words]) -> Vec<Value> {
     commands.iter().map(|_| client.recv_response().unwrap()).collect()
 }
 
-/// Strips the stream details that Redis does not replicate either: consumer timestamps and the
-/// internal layout of entries.
+/// Removes consumer timestamps and the internal layout of entries from a stream's description.
+/// These details are not replicated, even by Redis.
 fn comparable(value: Value) -> Value {
     let Value::Array(items) = value else { return value };
     let is_local = |item: &Value| {

@@ -21,9 +21,9 @@ pub enum BackupLocation {
 }
 
 impl BackupLocation {
-    pub fn parse(given: &Path) -> BackupLocation {
-        let Some(url) = given.to_str().filter(|text| is_url(text)) else {
-            return BackupLocation::Local(given.to_owned());
+    pub fn parse(path_or_url: &Path) -> BackupLocation {
+        let Some(url) = path_or_url.to_str().filter(|text| is_url(text)) else {
+            return BackupLocation::Local(path_or_url.to_owned());
         };
         let is_plain = |path: &&str| path.starts_with('/') && !path.contains(['?', '#']);
         match url.strip_prefix("file://").filter(is_plain) {

@@ -122,7 +122,8 @@ fn link(to: &Path, context: &Context, output: &mut Output) -> Result<()> {
     reject_mistyped_url(to)?;
     let store = context.open_directory_for_read(context.directory()?)?;
     let report = copy_with_signal_cleanup(to, || store.backup(to))?.map_err(|error| {
-        // Override the default hint for a locked store, which would wrongly point at the source.
+        // A lock error here concerns the destination, so override the default hint, which refers to
+        // the source store.
         Failure::from(error)
             .with_hint_for(Exit::Locked, "another copy is written there: wait for its end")
     })?;

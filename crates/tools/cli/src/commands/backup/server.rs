@@ -35,8 +35,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// writes.
 const PIPELINE_DEPTH: usize = 3;
 
-/// Silent error that aborts a thread after another shard's copy has failed and will report the
-/// cause.
+/// The error with which a thread stops when another thread has failed to copy its shard. It prints
+/// nothing, because the other thread reports the cause.
 const REPORTED_ELSEWHERE: Failure = Failure::Shown { exit: Exit::Unreachable };
 
 /// Copies every shard of the server into `backup`, restarting after node failures. Fails with
@@ -160,7 +160,7 @@ impl Reader<'_> {
     }
 
     /// Appends the commands from one reply to `pieces` and returns their size in bytes. Fails if
-    /// another shard's copy has failed.
+    /// the backup of another shard has already failed.
     fn add(
         &self,
         part: Vec<Value>,

@@ -44,7 +44,8 @@ impl DumpSource {
     }
 }
 
-/// A connection to a node that has taken its snapshot, and the shards it will send, in order.
+/// A connection to a node that has taken its snapshot. It also lists the shards that the node will
+/// send, in the order in which they are sent.
 pub(super) struct SnapshotSource {
     pub link: ServerConnection,
     pub shards: Vec<(u16, ShardSnapshotInfo)>,

@@ -71,8 +71,9 @@ impl StoreDump {
         format!("databases {}\n", needed.max(DATABASES))
     }
 
-    /// Calls `add` with the database number and RESP encoding of each command, and returns the
-    /// number of keys. If `unreadable` is `None`, a key with an invalid value is always an error.
+    /// Generates the commands that recreate the store, and calls `add` with the database number and
+    /// RESP encoding of each. Returns the number of keys dumped. If `unreadable` is `None`, a key
+    /// with an invalid value always causes an error.
     pub fn for_each_command(
         &self,
         mut unreadable: Option<&mut UnreadableKeys>,

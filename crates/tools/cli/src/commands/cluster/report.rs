@@ -69,8 +69,8 @@ fn ask(link: &mut ServerConnection, options: &[&str]) -> Result<String> {
 /// they are requested.
 pub fn fetch_status(link: &mut ServerConnection) -> Result<ClusterStatus> {
     let json = match ask(link, &["GROUPS"]) {
-        // Older releases reject the `GROUPS` option but always list their groups, so retry without
-        // it.
+        // Older releases reject the `GROUPS` option, so retry without it. They always list their
+        // groups anyway.
         Err(failure) if failure.has_exit_code(Exit::Refused) => ask(link, &[])?,
         answer => answer?,
     };

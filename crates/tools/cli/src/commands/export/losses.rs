@@ -14,18 +14,19 @@ pub enum DataLossPolicy {
 
 #[derive(Debug, Default)]
 pub struct DataLossReport {
-    /// Number of omitted keyspaces that do not correspond to a server database.
+    /// Number of keyspaces that were left out of the export because they do not correspond to a
+    /// server database.
     pub keyspaces: u64,
-    /// Number of keyspaces whose key and value types, as recorded by the embedded library, are
-    /// lost.
+    /// Number of typed keyspaces that lose their type information, meaning the key and value types
+    /// that the embedded library has recorded.
     pub typed_keyspaces: u64,
     pub unknown_types: u64,
     /// Number of streams that lose their idempotent producers because the RDB version is too old.
     pub producers: u64,
     /// The reason why the functions or indexes could not be read, if reading them failed.
     pub unread_catalog: Option<String>,
-    /// Number of hash field expiry times that are lost. This happens with `rdb-7.0`, or if a
-    /// server's first field expiries were set during the export.
+    /// Number of hash field expiry times that are lost. This happens with the `rdb-7.0` format, or
+    /// if the server had no expiring fields when the export began but gained some while it ran.
     pub field_deadlines: u64,
     // The remaining counters apply only to the `tsv` and `lines` formats.
     pub other_databases: u64,

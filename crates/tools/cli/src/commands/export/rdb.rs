@@ -57,7 +57,7 @@ pub fn write(
     Ok(written)
 }
 
-/// The features used by a key that Redis 7.0 does not support.
+/// Records whether a key uses features that are not supported by Redis 7.0.
 struct Features {
     /// Whether the key is a hash with per-field expiry times.
     has_deadlines: bool,
@@ -73,8 +73,8 @@ fn oldest_format(source: &mut ExportSource, newest: Format) -> Result<Format> {
     if newest == format {
         return Ok(format);
     }
-    // The closure raises `format` as needed for one key, and returns whether later keys could raise
-    // it further.
+    // This closure upgrades `format` to a version that supports the features of one key. It returns
+    // whether later keys could still require a newer version.
     let mut note = |Features { has_deadlines, has_producers }| {
         format = match newest {
             Format::Redis8_6 if has_producers => newest,
@@ -123,8 +123,8 @@ fn write_directory(
     let mut counter = ExportProgress::new();
     let mut written = 0;
     for (database, keyspace) in databases(directory, lost)? {
-        // Omit empty databases, because the server that loads the file may be configured with
-        // fewer.
+        // Omit empty databases, because the server that loads the file may be configured with fewer
+        // databases.
         if !keyspace.is_empty() {
             writer.begin_database(database, keyspace.len()).map_err(failure)?;
         }

@@ -63,8 +63,8 @@ impl ExportSource {
         }
     }
 
-    /// Returns a warning to append if the store could only be opened with `salvage`, because a key
-    /// whose newest record is corrupt then falls back to an older one.
+    /// Returns a warning to append to a message if the store had to be opened with `salvage`. In a
+    /// salvaged store, a key whose newest record is corrupt reverts to an older record.
     pub fn salvage_warning(&self) -> &'static str {
         match self {
             ExportSource::Directory(_, corruption) if !corruption.is_empty() => {
@@ -179,8 +179,8 @@ fn catalog_of_server(
     Ok(entries)
 }
 
-/// Reads the catalog from a cluster node's saved topology, which is where clusters keep it. Returns
-/// `None` if the node has no copy of the topology.
+/// Reads the catalog of a cluster node. Clusters store the catalog in their topology, so this
+/// returns `None` if the node has no saved copy of the topology.
 fn catalog_of_node(store: &KvStore) -> Option<Option<Vec<u8>>> {
     match saved_topology(store)?.settings().get(FUNCTIONS_SETTING) {
         Some(text) => from_base64(text.clone()).ok().map(Some),
@@ -226,14 +226,19 @@ fn records_of_server(
     Ok(())
 }
 
-/// Returns the keyspaces that a server would expose as databases, with their numbers, or just the
-/// keyspace that the user named.
-pub fn databases(directory: &Directory, lost: &mut DataLossReport) -> Result<Vec<(u64, Keyspace)>> {
+/// Returns the keyspaces to export, each with its database number. If the user named a keyspace,
+/// only that one is returned. Otherwise, these are all the keyspaces that a server would expose as
+/// databases.
+pub fn databases(
+    directory: &Directory,
+    loss_report: &mut DataLossReport,
+) -> Result<Vec<(u64, Keyspace)>> {
     let found = match directory.is_named {
         true => vec![(0, directory.keyspace.clone())],
-        false => all_databases(directory, lost)?,
+        false => all_databases(directory, loss_report)?,
     };
-    lost.typed_keyspaces = found.iter().filter_map(|(_, keyspace)| keyspace.types()).count() as u64;
+    loss_report.typed_keyspaces =
+        found.iter().filter_map(|(_, keyspace)| keyspace.types()).count() as u64;
     Ok(found)
 }
 

@@ -107,8 +107,8 @@ fn has_target(context: &Context) -> bool {
         StoreLocation::Server(endpoint) => {
             endpoint.address.database.is_some_and(|number| number != 0)
         }
-        // No check is needed for a directory, because switching databases already fails if
-        // `--keyspace` was given.
+        // A store in a local directory needs no check here. If `--keyspace` was given, any attempt
+        // to switch databases fails anyway.
         StoreLocation::Directory(_) => false,
     }
 }
@@ -129,7 +129,7 @@ impl DatabaseMapping {
     }
 
     /// Switches to the file's database `number`, and returns whether its keys should be imported.
-    pub fn select(&mut self, number: u64, filler: &mut BatchWriter<'_>) -> Result<bool> {
+    pub fn select(&mut self, number: u64, batch_writer: &mut BatchWriter<'_>) -> Result<bool> {
         if let Some(only) = self.only {
             return Ok(number == only);
         }
@@ -140,7 +140,7 @@ impl DatabaseMapping {
             let text = "several databases cannot be copied into one: choose one with --db";
             return Err(Failure::new(Exit::Usage, text));
         }
-        filler.select(number)?;
+        batch_writer.select(number)?;
         self.current = number;
         Ok(true)
     }

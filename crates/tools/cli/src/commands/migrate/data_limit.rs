@@ -1,6 +1,6 @@
 //! Checks that the migrated data fits within the target's `maxmemory`. The target ignores the limit
-//! while it is a replica, and would otherwise start evicting keys or rejecting writes right after
-//! the cutover.
+//! while it is a replica, so without this check it could start evicting keys or rejecting writes
+//! right after the cutover.
 
 use indicatif::HumanBytes;
 

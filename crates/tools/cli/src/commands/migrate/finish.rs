@@ -31,12 +31,13 @@ use crate::remote::{CommandAccess, ServerConnection, ServerKind};
 /// Limit on the wait for the final writes, during which neither server is writable.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// How long the source must go without writes to confirm `--writers-stopped`.
+/// With `--writers-stopped`, the source must receive no writes for this long to confirm that the
+/// writers have really stopped.
 const QUIET: Duration = Duration::from_secs(1);
 
 /// The setting that makes Redis reject writes while it has too few replicas.
 const REQUIRED_REPLICAS: &str = "min-replicas-to-write";
-/// The companion setting of `min-replicas-to-write`, which has no effect if this one is 0.
+/// The setting for the maximum replica lag. If it is 0, `min-replicas-to-write` has no effect.
 const MAX_LAG: &str = "min-replicas-max-lag";
 
 /// The values of `min-replicas-to-write` and `min-replicas-max-lag`, which together can make a
@@ -44,7 +45,8 @@ const MAX_LAG: &str = "min-replicas-max-lag";
 #[derive(Clone, Copy)]
 struct ReplicaRequirement {
     replicas: u64,
-    /// Maximum lag, in seconds, at which a replica still counts toward the requirement.
+    /// Maximum lag, in seconds, at which a replica still counts toward the required number of
+    /// replicas.
     max_lag: u64,
 }
 
@@ -52,8 +54,8 @@ impl ReplicaRequirement {
     /// Requires more replicas than any real Redis has, which blocks all writes.
     const IMPOSSIBLE: ReplicaRequirement = ReplicaRequirement { replicas: 9999, max_lag: 10 };
 
-    /// Reads the server's current requirement. Returns `None` if the server does not expose its
-    /// settings.
+    /// Reads how many replicas the server currently requires to accept writes, and their maximum
+    /// lag. Returns `None` if the server does not expose its settings.
     fn of(link: &mut ServerConnection) -> Result<Option<ReplicaRequirement>> {
         let settings =
             get_numeric_setting(link, REQUIRED_REPLICAS)?.zip(get_numeric_setting(link, MAX_LAG)?);

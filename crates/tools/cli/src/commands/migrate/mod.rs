@@ -39,8 +39,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the target must keep reporting an error before the migration fails. The target retries
 /// every second.
 const FAILED_AFTER: Duration = Duration::from_secs(3);
-/// How long to tolerate errors caused by a leader election on the target, which reloads the
-/// snapshot automatically afterwards.
+/// How long to tolerate errors caused by a leader election on the target. After the election, the
+/// target reloads the snapshot automatically.
 const ELECTION_GRACE_PERIOD: Duration = Duration::from_secs(60);
 
 pub fn run(arguments: &MigrateArgs, context: &Context, output: &mut Output) -> Result<()> {

@@ -37,12 +37,13 @@ pub(super) struct Master {
 
 /// The Aryavarth server that the data is being migrated to.
 pub(super) struct MigrationTarget {
-    /// Connection to the target. In a cluster, it moves to the node that replicates from the source
-    /// once there is one.
+    /// The connection to the target. If the target is a cluster, then as soon as one of its nodes
+    /// starts replicating from the source, the connection switches to that node.
     pub link: ServerConnection,
     /// The target's `INFO` reply at the time of connecting.
     pub info: Info,
-    /// The Redis that the target was already replicating from when this command started, if any.
+    /// The address of the Redis server that the target was already replicating from when this
+    /// command started, if any.
     pub followed: Option<NodeAddress>,
     /// The target's cluster mode, or `None` for a standalone server.
     pub mode: Option<Mode>,
@@ -203,8 +204,8 @@ impl MigrationTarget {
         for attempt in 0..ATTEMPTS {
             let info = self.link.info("replication")?;
             let Some(node) = info.get("aryavarth_following_node") else {
-                // Check for a read-only replica, because followers in a replicated server also
-                // report as replicas but forward writes.
+                // Only a read-only replica counts. The followers of a replicated server also report
+                // the replica role, but they accept writes and forward them.
                 return Ok((info.numeric_field("slave_read_only") == Some(1)).then_some(info));
             };
             if let Some(node) = address_in(node).filter(|node| node.port > 0) {

@@ -24,8 +24,8 @@ pub fn reply_with_key_count(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> 
     }
     let keyspace = cx.keyspace();
     let own = scope.reserved_key_count(keyspace)?;
-    // Moving to another thread restarts the request. A transaction can be restarted only while it
-    // runs as a non-blocking attempt.
+    // Moving a request to another thread runs it again from the start. For a transaction, that is
+    // possible only during a non-blocking attempt.
     let can_move = cx.mode == CommandMode::Single || cx.access.attempt.is_running();
     let needs_disk = can_move && keyspace.len_requires_disk_read();
     if !cx.sees_uncommitted_writes() && !needs_disk {
@@ -41,8 +41,8 @@ pub fn reply_with_key_count(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> 
             Ok(())
         });
     }
-    // Batches may be applied concurrently, but that only affects the uncommitted keys, which are
-    // counted separately.
+    // Batches may be applied while the keys are being counted. That is safe, because those batches
+    // only affect keys with uncommitted writes, which are counted separately.
     let keys = uncommitted_keys(cx);
     let mut count = keyspace.len_excluding(keys.iter().map(Vec::as_slice))?;
     for key in &keys {
@@ -108,8 +108,8 @@ pub struct KeyCounts {
 /// record that they replace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum CountAccuracy {
-    /// A fast count that may be too low. It misses keys whose index entry was overwritten by a
-    /// colliding key, until the store has checked that write.
+    /// A fast count that may be too low. If a write overwrites the index entry of another key with
+    /// the same hash, that key is not counted until the store has verified the write.
     #[default]
     Estimated,
     /// An exact count. It may read much of the log, so it must not run on a worker thread.
@@ -121,8 +121,8 @@ pub fn has_unverified_writes(data: &Data) -> bool {
     data.databases.all().any(|database| data.databases.keyspace(database).len_requires_disk_read())
 }
 
-/// Returns the number of clients' keys in a database. In a cluster, the keys of all replicas on
-/// this node count.
+/// Returns the number of keys that clients have stored in a database. In a cluster, this includes
+/// the keys of every shard that has a replica on this node.
 pub fn key_count(data: &Data, database: Database, accuracy: CountAccuracy) -> u64 {
     let keyspace = data.databases.keyspace(database);
     let records = match accuracy {
@@ -132,7 +132,7 @@ pub fn key_count(data: &Data, database: Database, accuracy: CountAccuracy) -> u6
     if records == 0 {
         return 0;
     }
-    // Exclude the server's reserved keys, unless they cannot be read.
+    // Subtract the server's reserved keys from the count. If they cannot be read, subtract nothing.
     records.saturating_sub(KeyScope::local_shards(data).reserved_key_count(keyspace).unwrap_or(0))
 }
 

@@ -21,8 +21,8 @@ const TRIES: usize = 100;
 /// only if there are no others.
 pub fn reply_with_random_key(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
     let scope = cx.key_scope()?;
-    // Restarting after a cache miss would pick a different key and miss again, so run the command
-    // on another thread.
+    // Run the command on another thread. If it were restarted after a cache miss instead, it would
+    // pick a different random key and miss the cache again.
     if cx.spans_multiple_queues() || cx.access.attempt.is_running() {
         let view = UncommittedView::capture(cx);
         let asker = ScanRequester::from_context(cx);
@@ -54,7 +54,8 @@ pub fn reply_with_random_key(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) ->
         reply.null();
         return Ok(());
     }
-    // Nearly all keys of the keyspace are expired, removed, or outside the scope.
+    // Fall back to a scan. Random sampling found nothing, so nearly all keys must be expired,
+    // removed, or outside the scope.
     let asker = ScanRequester::from_context(cx);
     offload(cx, reply, move |data, reply| {
         reply.bulk_or_null(first_key(data, &asker, &scope, &removed)?.as_deref());

@@ -31,9 +31,15 @@ const MAX_BYTES: usize = MAX_CLUSTERED_VALUE as usize;
 /// Extra bytes that a record needs to store an expiration time.
 const DEADLINE: usize = 8;
 
-/// Removes all keys of `databases` from the shards in `led`. The caller must have locked all keys.
-pub fn remove_all(data: &Data, led: &LeaderShards, databases: &[Database]) -> CommandResult {
-    clear_leader_shards(data, led, databases)?.map_or(Ok(()), |corruption| Err(corruption.into()))
+/// Removes all keys of `databases` from the shards in `leader_shards`. The caller must have locked
+/// all keys.
+pub fn remove_all(
+    data: &Data,
+    leader_shards: &LeaderShards,
+    databases: &[Database],
+) -> CommandResult {
+    clear_leader_shards(data, leader_shards, databases)?
+        .map_or(Ok(()), |corruption| Err(corruption.into()))
 }
 
 /// Removes all keys of `databases` from the shards in `led`. Returns the first corruption error, if
@@ -54,8 +60,8 @@ pub fn clear_leader_shards(
         for queue_id in write_queues.queue_ids() {
             write_queues.get(queue_id).lock().close_all_collections();
         }
-        // Either call makes the removals durable, but `clear` writes a new manifest, which costs
-        // two more syncs.
+        // Both `sync` and `clear` make the removals durable. Prefer `sync` if there are no elements
+        // to clear, because `clear` writes a new manifest, which costs two more syncs.
         let elements = data.databases.elements_keyspace();
         if elements.is_empty() { data.store.sync() } else { elements.clear() }?;
     }

@@ -22,13 +22,15 @@ pub(super) const RECORD_OVERHEAD: usize = 40;
 /// Maximum number of keys per scan step. `STEP_BYTES` limits their total length.
 const STEP: usize = 1 << 16;
 const STEP_BYTES: usize = 4 << 20;
-/// Number of copies of each batch that are charged to the client memory budget.
+/// Each batch is charged to the client memory budget this many times, once for each copy of it in
+/// memory.
 const COPIES: usize = 2;
 
 /// The error returned if this node loses leadership of a shard during the operation.
 const LOST: CommandError = CommandError::text("TRYAGAIN Leadership changed; some keys may remain");
 
-/// The shards that this node leads, with their terms. The holder must have locked all keys.
+/// The shards that this node leads, with their terms. All keys must stay locked while this value is
+/// in use.
 #[derive(PartialEq, Eq)]
 pub struct LeaderShards {
     scope: KeyScope,
@@ -36,7 +38,8 @@ pub struct LeaderShards {
     terms: BTreeMap<ShardId, Term>,
 }
 
-/// Returns every shard in the `id:first-last` format that [`LeaderShards::capture_with_required_shards`] expects.
+/// Returns every shard in the `id:first-last` format that
+/// [`LeaderShards::capture_with_required_shards`] expects.
 pub fn all_shard_descriptors(data: &Data) -> Vec<Vec<u8>> {
     shard_slots(data).map(|shard| shard.to_string().into_bytes()).collect()
 }
@@ -65,7 +68,8 @@ impl LeaderShards {
     /// given as `id:first-last`.
     ///
     /// # Errors
-    /// Fails like [`capture`](LeaderShards::capture), or if this node does not lead all of `shards`.
+    /// Fails like [`capture`](LeaderShards::capture), or if this node does not lead all of
+    /// `shards`.
     pub fn capture_with_required_shards(
         data: &Data,
         shards: &[Vec<u8>],
@@ -82,8 +86,9 @@ impl LeaderShards {
         self.terms.iter().all(|(shard, term)| earlier.terms.get(shard).is_none_or(|it| it == term))
     }
 
-    /// Calls `write` for each key, and commits the resulting operations at most `most` bytes at a
-    /// time. Returns the first corruption error, if any, because a corrupt record may hide keys.
+    /// Calls `write` for each key, and commits the resulting operations in batches of at most
+    /// `most` bytes. Returns the first corruption error encountered, if any, because some keys may
+    /// have been missed in that case.
     ///
     /// # Errors
     /// Fails if `write` or a batch fails, or if the leadership of a shard changes.
@@ -118,8 +123,8 @@ impl LeaderShards {
                         keys.push(entry.key.to_vec());
                     }
                 })?;
-                // Size the next step for half the byte limit, so that few steps exceed it and have
-                // to be repeated.
+                // Aim for half the byte limit in the next step, because a step that exceeds the
+                // limit has to be repeated.
                 step = (step * (STEP_BYTES / 2) / length.max(1)).clamp(1, STEP);
                 if !fits(length) {
                     continue;
@@ -174,15 +179,17 @@ impl LeaderShards {
 /// Returns the maximum number of bytes to write per batch. On a nearly full disk, batches are kept
 /// small so that compaction can free space between them.
 fn max_batch_bytes(store: &KvStore) -> usize {
-    // Compaction must move all tombstones of a replicated log entry together. If the removals could
-    // fill the disk, every batch must therefore fit into the reserved space, even those written
-    // while there is still room.
+    // Compaction must move all tombstones of a replicated log entry together, which on a full disk
+    // is possible only if they fit into the reserved space. If the removals could fill the disk,
+    // limit the size of every batch accordingly, including batches written while there is still
+    // room.
     let may_fill_disk = |free: u64| store.is_replicated() && free / 2 < store.stats().log_bytes;
     match store.space() {
         Ok(space) if space.fullness > DiskFullness::Ample || may_fill_disk(space.free) => {
             usize::try_from(space.reserved / RESERVED_PART).unwrap_or(usize::MAX).max(MIN_BYTES)
         }
-        // The tombstones of small keys can exceed even an ample amount of free space.
+        // Limit the batch even if free space is ample, because the tombstones for many small keys
+        // could still use it all up.
         _ => usize::try_from(store.available_space().now(SpaceClaim::Growth) / 2)
             .unwrap_or(usize::MAX)
             .max(MIN_BYTES),

@@ -18,8 +18,8 @@ use crate::handles::context::CommandMode;
 use crate::handles::uncommitted::UncommittedView;
 use crate::scope::KeyScope;
 
-/// Number of cursor bits that hold the scan position. With its 16-bit tag, a cursor still fits
-/// exactly into a double, which is how JavaScript and Lua store numbers.
+/// Number of cursor bits that hold the scan position. Even with a 16-bit tag added, a cursor can
+/// still be represented exactly as a double, which is how JavaScript and Lua store numbers.
 pub const POSITION_BITS: u32 = 36;
 /// The largest `COUNT` that a worker serves itself. Larger scans run as background jobs.
 const MAX_COUNT_ON_WORKER: usize = 1000;
@@ -61,7 +61,8 @@ pub fn reply_with_matching_keys(
             }
         };
         // A transaction needs no snapshot because it excludes other writers. A snapshot is also
-        // unsuitable when expired keys must be hidden, because it would list them.
+        // unsuitable when expired keys must be hidden, because the snapshot would still list those
+        // keys.
         let wants_snapshot = asker.mode == CommandMode::Single && asker.hidden_until.is_none();
         let is_complete = wants_snapshot && each_key_of_snapshot(data, &asker, add)?;
         if !is_complete {
@@ -185,7 +186,8 @@ fn scan_page(
     let mut show = |entry: EntryRef<'_>| {
         let is_there = match view.exists_in_overlay(entry.key, now) {
             None => true,
-            // On the first page, uncommitted keys have already been added to the reply.
+            // On the first page, skip the keys that have uncommitted writes, because they have
+            // already been added to the reply.
             Some(is_there) => is_there && !is_first,
         };
         if is_there && asker.sees(&entry) && scope.contains(entry.key) {
@@ -213,7 +215,8 @@ fn scan_page(
         }
         (next, left) = (scanned.next, left - step);
         if left == 0 {
-            // Each step has to sort an index table, so grow the steps to keep their number small.
+            // Each scan step has to sort an index table, so make the steps progressively larger in
+            // order to need fewer of them.
             left = missing.get().saturating_mul(factor).min(spare);
             (spare, factor) = (spare - left, factor.saturating_mul(2));
         }

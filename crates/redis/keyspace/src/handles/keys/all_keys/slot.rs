@@ -53,7 +53,7 @@ pub fn reply_with_slot_keys(
     })
 }
 
-/// Calls `show` for every key of a slot until it returns `Break`.
+/// Calls `show` for each key in a slot, stopping early if `show` returns `Break`.
 fn each_key(
     data: &Data,
     asker: &ScanRequester,

@@ -16,11 +16,11 @@ use crate::handles::collections::MALFORMED;
 use crate::handles::elements::Elements;
 
 const NODES: PrimaryPartRange = PrimaryPartRange::only(CollectionPart::Nodes);
-/// Number of node bytes that can be processed in under a millisecond.
+/// Total size in bytes of the JSON tree nodes that can be processed in under a millisecond.
 const SHORT_WORK: usize = 512 << 10;
 /// The cost of looking up a node, expressed as an equivalent number of bytes processed.
 const WORK_OF_LOOKUP: usize = 256;
-/// The usual length of the text in a node, in bytes.
+/// The typical length of the JSON text stored in one tree node, in bytes.
 const TEXT_OF_NODE: usize = 300;
 
 impl From<MalformedNode> for CommandError {

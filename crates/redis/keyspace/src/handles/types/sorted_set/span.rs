@@ -32,7 +32,7 @@ pub struct MemberSlice<'a> {
     pub span: MemberRange<'a>,
     /// The order of the results, which is also the direction in which ranks are counted.
     pub direction: Direction,
-    /// Number of members to skip, or all of them if negative. Ignored for rank ranges.
+    /// Number of members to skip. A negative value skips all members. Ignored for rank ranges.
     pub offset: i64,
     /// Maximum number of members to return, or no limit if negative. Ignored for rank ranges.
     pub count: i64,
@@ -53,8 +53,8 @@ impl MemberRange<'_> {
 }
 
 impl MemberSlice<'_> {
-    /// Returns the ascending ranks of the selected members, which the caller must read in the
-    /// slice's direction.
+    /// Returns the rank range of the selected members. Ranks always count from the lowest score, so
+    /// the caller must read the range backwards for a reverse slice.
     pub(super) fn rank_range(
         &self,
         set: &mut MapView<'_, '_, '_, SortedSet>,

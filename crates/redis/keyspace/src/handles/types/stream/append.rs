@@ -46,9 +46,11 @@ pub fn block_size(cx: &Context<'_, '_>) -> BlockSizeLimits {
     BlockSizeLimits { entries: hot.stream_node_max_entries(), bytes: hot.stream_node_max_bytes() }
 }
 
-/// Returns the stream's last piece (its newest record of entries) if the fast append path applies.
-/// That requires the piece's key to be cached, and adding `entry` to the `count` existing entries
-/// must not trigger trimming.
+/// Returns the stream's last piece, which is the record that holds its newest entries, if `entry`
+/// can be appended on the fast path.
+///
+/// The fast path has two requirements: the key of the last piece must be cached, and adding `entry`
+/// to the `count` existing entries must not trigger trimming.
 pub(super) fn last_chunk_for_append(
     cx: &mut Context<'_, '_>,
     collection: CollectionId,
@@ -66,7 +68,8 @@ pub(super) fn last_chunk_for_append(
     cx.check_memory().map(|()| last.flatten())
 }
 
-/// Adds an entry to the [`last_chunk_for_append`] of a stream, or to a new piece after it.
+/// Adds an entry to a stream's last piece, as returned by [`last_chunk_for_append`], or to a new
+/// piece after that one.
 pub(super) fn append(
     cx: &mut Context<'_, '_>,
     (key, collection): (&[u8], CollectionId),
@@ -89,11 +92,12 @@ pub(super) fn append(
     ChangeCommands::partial_update(cx, key, |it| it.add_entry(id, entry.fields)).record_writes(
         cx,
         |cx| {
-            // Include the key's length to allow for the stream's metadata records.
+            // Add the key's length to leave room for the stream's metadata records.
             let bytes = 2 * piece_key.len() + state.len() + value.len() + key.len();
             cx.batch_limits().check_elements(4, bytes)?;
             let mut elements = Elements::open_stream(cx, collection);
-            // Write the piece last, so that the next append can overwrite it in the open batch.
+            // Write the element that holds the new entry last, so that the next append can
+            // overwrite that element in the open batch.
             elements.replace(CollectionPart::Stream, &ElementKey::State.key_suffix(), &state)?;
             if first_id == stored_id {
                 elements.replace(CollectionPart::Stream, suffix(&piece_key), &value)?;

@@ -26,7 +26,7 @@ pub struct ClaimOptions {
     pub delivered_at: i64,
     /// If set, overrides the delivery count of each claimed entry.
     pub deliveries: Option<i64>,
-    /// The group's last delivered ID is raised to this value if it is lower.
+    /// If the group's last delivered ID is lower than this ID, it is advanced to this ID.
     pub last_id: StreamId,
 }
 
@@ -119,8 +119,8 @@ enum ClaimOutcome {
     Unchanged,
 }
 
-/// The state of a consumer that is claiming pending entries. Its group is held separately from the
-/// stream's other groups until it is saved.
+/// The state of a consumer that is claiming pending entries. The consumer's group is kept apart
+/// from the stream's other groups until the changes are saved.
 struct Claimant {
     found: StreamEditor,
     others: Groups,

@@ -1,7 +1,7 @@
 //! Loads the entries that `XREADGROUP` delivers to a consumer.
 //!
-//! One command may read the same stream twice, so these functions keep its modified copy of the
-//! consumer groups up to date.
+//! One command may read the same stream twice, so these functions also update the command's working
+//! copy of the consumer groups.
 
 use aryavarth_types::stream::{Groups, StreamId};
 
@@ -10,7 +10,8 @@ use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
 impl StreamEditor {
-    /// Loads up to `count` entries for a consumer, and adds those that are pending to `groups`.
+    /// Loads up to `count` stream entries to deliver to a consumer. For those that are already
+    /// pending, the pending state is also loaded into `groups`.
     pub(super) fn load_requested_entries(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -54,8 +55,8 @@ impl StreamEditor {
         count: usize,
     ) -> CommandResult {
         self.load_range(cx, EntryRange::starting_at(from, count))?;
-        // The group's entries-read counter depends on the stream's first entry, unless the group
-        // has already read past it.
+        // Load the stream's first entry, which is needed to compute the group's entries-read
+        // counter. This is unnecessary if the group has already read past that entry.
         if self.value.first().is_none_or(|entry| entry.id >= from) {
             self.load_first_entry(cx)?;
         }
@@ -73,9 +74,9 @@ impl StreamEditor {
         }
     }
 
-    /// Loads the entries that a consumer may claim into `groups`. Returns whether this built an
-    /// index of the pending entries, in which case the stream should be saved even if nothing is
-    /// claimed.
+    /// Loads into `groups` the pending entries that a consumer may claim. Returns whether an index
+    /// of the pending entries was built in the process. If so, the caller should save the stream
+    /// even if nothing is claimed.
     pub(super) fn load_claimable_entries(
         &mut self,
         cx: &mut Context<'_, '_>,

@@ -1,5 +1,5 @@
-//! Loads the entries of a large stream, which are grouped into blocks that are stored as several
-//! pieces each.
+//! Loads the entries of a large stream. The entries are grouped into blocks, and each block is
+//! stored in several pieces.
 
 use aryavarth_types::list::ListEnd;
 use aryavarth_types::stream::{Block, ElementKey, StreamId};
@@ -62,12 +62,12 @@ impl StreamEditor {
         })
     }
 
-    /// Loads the piece that contains the first entry. Must be called before the command deletes any
-    /// entries.
+    /// Loads the stored block piece that contains the stream's first entry. Must be called before
+    /// the command deletes any entries.
     pub(super) fn load_first_entry(&mut self, cx: &mut Context<'_, '_>) -> CommandResult {
         let Some(id) = self.id() else { return Ok(()) };
-        // Read-only commands skip the cached summary, which is costly to compute and otherwise
-        // needed only by writers.
+        // Read-only commands do not use the stream's cached summary. It is costly to compute, and
+        // only write commands need it for anything else.
         if !cx.spec.may_write() {
             return self.load_range(cx, EntryRange::starting_at(StreamId::MIN, 1));
         }
@@ -95,7 +95,8 @@ impl StreamEditor {
         self.load_range(cx, EntryRange { end: ListEnd::Right, ..first })
     }
 
-    /// Caches the ID of the stream's last piece after an entry has been added.
+    /// Caches the ID of the stream's last piece, which holds its newest entries. Called after an
+    /// entry has been added.
     pub(super) fn cache_last_chunk_id(&self, cx: &mut Context<'_, '_>) -> CommandResult {
         match (self.id(), self.value.find_block_piece(StreamId::MAX)) {
             (Some(id), Some(last)) => {

@@ -166,10 +166,10 @@ pub(super) fn find_or_add_consumer(
 /// would write to the stream.
 const SEEN_PRECISION: i64 = 1000;
 
-/// Updates a consumer's last-seen time, and returns whether it has advanced enough to justify a
-/// write.
-pub(super) fn update_last_seen_time(group: &mut Group, consumer: usize, now: i64) -> bool {
-    let before = std::mem::replace(&mut group.consumers[consumer].seen_at, now);
+/// Updates a consumer's last-seen time. Returns whether the time has advanced enough to be worth
+/// persisting.
+pub(super) fn update_last_seen_time(group: &mut Group, consumer_index: usize, now: i64) -> bool {
+    let before = std::mem::replace(&mut group.consumers[consumer_index].seen_at, now);
     now.saturating_sub(before) >= SEEN_PRECISION
 }
 

@@ -82,7 +82,8 @@ impl StreamEditor {
         found.into_iter().try_for_each(|element| self.insert(element))
     }
 
-    /// Counts the consumers and pending entries of a loaded group without loading them.
+    /// Counts a group's consumers and pending entries without loading them. The group itself must
+    /// already be loaded.
     pub(super) fn count_consumers_and_pending(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -102,7 +103,8 @@ impl StreamEditor {
         Ok(())
     }
 
-    /// Loads a group with some pending entries and their consumers.
+    /// Loads a consumer group, the pending entries selected by `range`, and the consumers that own
+    /// those entries.
     pub(super) fn load_pending_entries(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -113,7 +115,8 @@ impl StreamEditor {
         let mut from = range.from;
         if let Some(consumer) = range.consumer {
             self.load_consumer(cx, group, consumer)?;
-            // Use the consumer's pending count to stop the scan at its last entry.
+            // The consumer's number of pending entries is known, so the scan can stop as soon as it
+            // has found all of them.
             let (count, first) = self.value.consumer_pending_summary(group, consumer);
             (missing, from) = (missing.min(count), from.max(first));
         }
@@ -228,7 +231,8 @@ impl StreamEditor {
         let (from, to) = list.entry_key_range(StreamId::MIN, StreamId::MAX);
         let mut walk =
             elements.range_cursor(CollectionPart::Stream, &from, Some(&to), ListEnd::Left);
-        // `oldest` keeps the best candidates so far, sorted by delivery time.
+        // `oldest` holds the earliest-delivered pending entries seen so far, sorted by delivery
+        // time.
         let mut oldest = BTreeSet::new();
         let mut all = Vec::new();
         while let Some(element) = walk.next(&mut elements)? {
@@ -261,7 +265,8 @@ impl StreamEditor {
             return;
         }
         for (at, id) in all {
-            // Skip loaded entries, whose index records are derived when the stream is saved.
+            // Skip the pending entries that are loaded. Their records in the delivery-time index
+            // are generated when the stream is saved.
             if !large.loaded.contains_key(&ElementKey::Pending(list, *id).key_suffix()) {
                 large.added.insert(ElementKey::Delivery(list, *at, *id).key_suffix());
             }
@@ -360,7 +365,8 @@ impl StreamEditor {
         Ok(())
     }
 
-    /// Returns the number of elements that store a loaded group's consumers and pending entries.
+    /// Returns the number of stored elements that hold the consumers and pending entries of
+    /// `group`, which must be loaded.
     fn stored_in_list(
         &self,
         cx: &mut Context<'_, '_>,
@@ -373,8 +379,8 @@ impl StreamEditor {
     }
 
     /// Loads the pending entries of a consumer that is about to be removed. If the other consumers
-    /// have far fewer pending entries, it is cheaper to load theirs and move them to a new pending
-    /// list.
+    /// have far fewer pending entries, this loads their entries instead and moves them to a new
+    /// pending list, which is cheaper.
     fn load_for_removal(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -384,8 +390,9 @@ impl StreamEditor {
         self.load_consumer(cx, group, consumer)?;
         let (own, _) = self.value.consumer_pending_summary(group, consumer);
         let others = self.stored_in_list(cx, group)?.saturating_sub(own + 1);
-        // Moving an entry to a new list writes two elements, so it costs twice as much as removing
-        // one.
+        // Either remove this consumer's pending entries or move all the others to a new list,
+        // whichever is cheaper. Moving an entry writes two elements, so it costs twice as much as
+        // removing one.
         if own <= 2 * others + 2 {
             let range = PendingRange { consumer: Some(consumer), ..PendingRange::ALL };
             return self.load_pending_entries(cx, group, &range);

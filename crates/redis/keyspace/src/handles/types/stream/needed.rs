@@ -30,7 +30,8 @@ impl EntryRange {
 /// else follows these rules:
 ///
 /// 1. Load whatever you read, change or remove, and load an ID or name before adding it, because it
-///    may already exist. Unloaded parts look absent only in a large stream, so test with one.
+///    may already exist. Test with a large stream, because only there does a part that was not
+///    loaded appear to be missing.
 /// 2. More may be loaded than you asked for, so filter by ID or name again.
 /// 3. Load groups, consumers and pending entries before `StreamEditor::groups` copies them. Entries
 ///    can be loaded at any time.
@@ -60,11 +61,13 @@ pub enum StreamLoadScope<'n> {
     PendingRange(&'n [u8], &'n PendingRange<'n>),
     /// All consumers of a group, and its first and last pending entries.
     PendingEnds(&'n [u8]),
-    /// All groups and consumers, each with up to this many of its first pending entries.
+    /// All groups and consumers. For each of them, the first pending entries are loaded too, up to
+    /// the given number.
     FirstPending(usize),
     /// All groups, with any pending entries that refer to the given IDs.
     References(&'n [StreamId]),
-    /// The counts of idempotent producers and their unexpired messages at the given Unix time.
+    /// The number of idempotent producers, and the number of their messages that have not expired
+    /// by the given Unix time.
     MessageTotals(u64),
 }
 

@@ -20,8 +20,8 @@ use crate::handles::elements::{CollectionRoot, Elements};
 use crate::handles::storage::element_writes::{ElementWrites, WriteKind};
 use crate::handles::storage::remainder::{self, MIN_REMOVALS_FOR_REWRITE, TOMBSTONE_BYTES};
 
-/// A stream opened for modification. Call [`load`](StreamEditor::load), modify `value`, and then call
-/// [`save`](StreamEditor::save). The default is a new, empty stream.
+/// A stream opened for modification. Call [`load`](StreamEditor::load), modify `value`, and then
+/// call [`save`](StreamEditor::save). The default is a new, empty stream.
 #[derive(Debug, Default)]
 pub(super) struct StreamEditor {
     /// The in-memory stream, which may lack any part that has not been loaded. See
@@ -41,8 +41,9 @@ pub(super) struct StreamEditor {
 #[derive(Debug, Default)]
 pub(in crate::handles) struct OriginalStream {
     pub stream: Stream<'static>,
-    /// The policy with which the command trims the stream, if it does. Trimmed entries need not be
-    /// loaded unless the policy can leave gaps.
+    /// The deletion policy with which the command trims the stream, or `None` if it does not trim.
+    /// The trimmed entries must be loaded only if the policy may keep some entries and leave gaps
+    /// between them.
     pub trimming: Option<DeletionPolicy>,
 }
 
@@ -57,8 +58,8 @@ pub(super) struct LargeStreamElements {
 }
 
 impl LargeStreamElements {
-    /// Returns the elements that replace the loaded ones, sorted by suffix, or `None` if the stream
-    /// must be stored as one record.
+    /// Returns the elements to store in place of those that were loaded, sorted by key suffix.
+    /// Returns `None` if the stream must be stored as a single record.
     fn new_elements<'s>(&self, stream: &'s Stream<'static>) -> Option<Vec<LoadedElement<'s>>> {
         let mut elements = stream.loaded_elements()?;
         elements.extend(self.added.iter().map(|suffix| (suffix.clone(), Cow::default())));
@@ -121,7 +122,8 @@ pub(super) fn read_stream_metadata(
     Elements::open_stream(cx, id).read(&key, Stream::from_encoded_state)?.flatten().ok_or(MALFORMED)
 }
 
-/// Updates the cached ID of the last piece after a write, which may have split that piece.
+/// Updates the cached ID of the stream's last piece, which is the record that holds its newest
+/// entries. This is needed after a write, because the write may have split that piece.
 fn follow_split(
     elements: &mut Elements<'_, '_, '_>,
     written: &[LoadedElement<'_>],
@@ -161,7 +163,8 @@ impl StreamEditor {
         StreamEditor { value, expires_at, large, ..StreamEditor::default() }
     }
 
-    /// Captures the stream's stored state, so that it can be modified and saved.
+    /// Prepares the stream to be modified and saved, by recording its current stored state for
+    /// later comparison.
     pub(super) fn into_writable(mut self, cx: &Context<'_, '_>) -> StreamEditor {
         self.exists = true;
         if let Some(large) = &mut self.large {
@@ -217,8 +220,8 @@ impl StreamEditor {
             self.value.load_element(place.key(), &mut value).ok_or(MALFORMED)?;
             let delivery = self.value.delivery_index_suffix(place.key(), &value);
             place.insert(value);
-            // The entry's delivery index record is already stored, unless this command is building
-            // the index.
+            // Mark the pending entry's record in the delivery index as loaded, since that record is
+            // already stored. The exception is when this command is itself building the index.
             if let Some(delivery) = delivery.filter(|delivery| !large.added.remove(delivery)) {
                 large.loaded.insert(delivery, Vec::new());
             }
@@ -239,8 +242,8 @@ impl StreamEditor {
         }
     }
 
-    /// Takes the loaded groups out of the stream. Return them with [`Stream::restore_groups`] before
-    /// saving the stream or loading more group data.
+    /// Takes the loaded groups out of the stream. The caller must put them back with
+    /// [`Stream::restore_groups`] before saving the stream or loading more group data.
     pub fn take_groups(&mut self) -> Result<Groups, CommandError> {
         self.value.take_groups().ok_or(MALFORMED)
     }
@@ -297,8 +300,9 @@ impl StreamEditor {
                     return follow_split(&mut Elements::open_stream(cx, id), &new);
                 }
             }
-            // Rewrite the whole stream, because a name is too long for an element key or the
-            // removals need too much space.
+            // Fall back to rewriting the whole stream. Either a group or consumer name is too long
+            // to fit in an element key, or removing the elements individually would need too much
+            // space.
             let mut elements = Elements::open_stream(cx, id);
             let mut walk = elements.full_scan_cursor();
             while let Some(element) = walk.next_buffered(&mut elements)? {
@@ -309,8 +313,8 @@ impl StreamEditor {
         cx.collections().store_allowing_empty(key, &self.value, self.expires_at, event.as_slice())
     }
 
-    /// Returns the batch space that [`save`](StreamEditor::save) will need, expressed as the length
-    /// of an equivalent single value.
+    /// Returns how much space [`save`](StreamEditor::save) will need in the write batch. The result
+    /// is the length of a single value that would take up the same space.
     pub fn pending_write_bytes(&self) -> usize {
         match &self.large {
             Some(large) => {

@@ -2,7 +2,8 @@
 
 use aryavarth_types::stream::{RELEASED_ENTRY_HOLDER, StreamId};
 
-/// Selects pending entries of a group: up to `count` that meet all conditions.
+/// A filter for a consumer group's pending entries. It selects up to `count` entries that meet all
+/// of its conditions.
 #[derive(Clone, Copy, Debug)]
 pub struct PendingRange<'a> {
     pub from: StreamId,

@@ -17,8 +17,8 @@ use crate::error::{CommandError, CommandResult};
 use crate::handles::collections::MALFORMED;
 use crate::handles::elements::Elements;
 
-/// Each new message cleans up at most this many expired deduplication records, and at most this
-/// many records over the size limit.
+/// Maximum number of deduplication records to remove when a message is added. The maximum applies
+/// separately to expired records and to records that exceed the size limit.
 const REMOVED_AT_ONCE: usize = 4;
 
 const NO_ENTRY: CommandError = CommandError::text("ERR No such message in stream");
@@ -34,9 +34,9 @@ impl StreamHandle<'_, '_, '_> {
         message: &IdempotentMessage,
     ) -> Result<Option<StreamId>, CommandError> {
         check_message(self.cx, message)?;
-        // A Redis primary replicates a new entry with an explicit ID, and a duplicate with `*`.
-        // Trust that instead of checking locally, because our deduplication record may have expired
-        // in the meantime.
+        // When a Redis primary replicates `XADD`, it sends an explicit ID for a new entry and `*`
+        // for a duplicate. Trust the primary's decision instead of checking locally, because our
+        // deduplication record may have expired in the meantime.
         let is_automatic = entry.id == RequestedId::Automatic;
         let is_repetition = is_automatic && self.cx.caller.sender.is_trusted();
         let mut found = match self.open()? {
@@ -71,8 +71,8 @@ impl StreamHandle<'_, '_, '_> {
         found.value.entry(id).ok_or(NO_ENTRY)?;
         match look_up_message(&mut found, self.cx, &message, now)? {
             Some(known) if known == id => return Ok(()),
-            // Only a trusted sender may reuse a message ID, because it may already have expired by
-            // the primary's clock.
+            // Only a trusted sender, such as a primary, may reuse a message ID that is still known
+            // here. The ID may already have expired according to the primary's clock.
             Some(_) if !self.cx.caller.sender.is_trusted() => return Err(OTHER_ENTRY),
             _ => track_message(&mut found, self.cx, &message, id, now)?,
         }
@@ -122,14 +122,16 @@ fn check_message(cx: &mut Context<'_, '_>, message: &IdempotentMessage) -> Comma
     Ok(())
 }
 
-/// For a large stream with producers, returns its collection ID, their epoch, and the lowest entry
-/// ID whose message has not expired.
+/// Returns the stream's collection ID, the epoch of its idempotent producers, and the lowest entry
+/// ID whose message is still retained for deduplication. Returns `None` unless the stream is large
+/// and has such producers.
 fn stored_messages(stream: &StreamEditor, now: u64) -> Option<(CollectionId, u64, StreamId)> {
     let producers = stream.value.producers.as_ref()?;
     Some((stream.id()?, producers.epoch, producers.retention.oldest_retained_id(now)))
 }
 
-/// Looks up a message, and returns the ID of its entry unless the message is unknown or expired.
+/// Returns the ID of the stream entry that was added for an idempotent message, or `None` if the
+/// message is unknown or has expired.
 fn look_up_message(
     stream: &mut StreamEditor,
     cx: &mut Context<'_, '_>,
@@ -152,8 +154,9 @@ fn look_up_message(
         .filter(|id| *id >= producers.retention.oldest_retained_id(now)))
 }
 
-/// Records a message after it was looked up with [`look_up_message`], and removes expired and
-/// excess messages.
+/// Records an idempotent message for deduplication, and removes messages that have expired or
+/// exceed the size limit. The caller must first have looked the message up with
+/// [`look_up_message`].
 fn track_message(
     stream: &mut StreamEditor,
     cx: &mut Context<'_, '_>,
@@ -190,8 +193,8 @@ fn track_message(
     Ok(())
 }
 
-/// Loads the first `most` messages in a key range. Messages from earlier epochs are removed when
-/// the stream is saved.
+/// Loads up to `most` messages of idempotent producers from the start of a key range. Any that
+/// belong to an earlier epoch are removed when the stream is saved.
 fn load_sent(
     stream: &mut StreamEditor,
     cx: &mut Context<'_, '_>,
@@ -205,8 +208,8 @@ fn load_sent(
     Ok(())
 }
 
-/// Marks all records that track an idempotent message as loaded. Their contents can be derived from
-/// any one of them, so the rest need not be read.
+/// Marks all records that track an idempotent message as loaded. Only one of these records has to
+/// be read from the store, because the contents of the others can be derived from it.
 fn insert_sent(stream: &mut StreamEditor, sent: TrackedMessage<'_>) -> CommandResult {
     MessageIndex::ALL
         .into_iter()

@@ -51,13 +51,13 @@ pub struct DeliveredEntry<'e> {
 }
 
 impl GroupReader<'_> {
-    /// Delivers the requested entries of each stream to `take`, which is called even if there are
-    /// none, and then saves all streams atomically. If `min_idle` is set, returns the milliseconds
-    /// until another entry can be claimed.
+    /// Passes the requested entries of each stream to `take`, and then saves all streams
+    /// atomically. `take` is called even for a stream that has no entries to deliver. If `min_idle`
+    /// is set, returns the milliseconds until another entry can be claimed.
     ///
     /// # Errors
-    /// Returns the first `NOGROUP` error or error from `wanted`, in key order. Also fails if the
-    /// streams cannot be written.
+    /// Fails with `NOGROUP` or with an error yielded by `wanted`, whichever occurs first in key
+    /// order. Also fails if the streams cannot be written.
     pub fn read<'k>(
         &self,
         cx: &mut Context<'_, '_>,
@@ -141,8 +141,9 @@ impl Held<'_> {
     }
 }
 
-/// Returns the milliseconds until the least recently delivered entry has been idle for `min_idle`,
-/// or `min_idle` itself if nothing is pending.
+/// Returns the number of milliseconds until a pending entry can be claimed, which is when the least
+/// recently delivered entry has been idle for `min_idle`. Returns `min_idle` if no entries are
+/// pending.
 fn time_to_claim(group: &Group, min_idle: i64, now: i64) -> i64 {
     let oldest = group.pending.values().map(|pending| pending.delivered_at).min();
     oldest.unwrap_or(now).saturating_add(min_idle).saturating_sub(now)
@@ -197,8 +198,8 @@ struct Read<'r> {
 }
 
 impl Read<'_> {
-    /// Claims and delivers any consumer's pending entries that have been idle for `min_idle`, least
-    /// recently delivered first.
+    /// Claims and delivers the pending entries that have been idle for at least `min_idle`,
+    /// whichever consumer owns them. The least recently delivered entries come first.
     fn claim(&mut self, min_idle: i64) {
         let pending = self.group.pending.iter();
         let now = self.now;

@@ -53,8 +53,8 @@ impl StreamHandle<'_, '_, '_> {
 }
 
 impl ConsumerGroupHandle<'_, '_, '_> {
-    /// Acknowledges entries, and deletes those that were pending from the stream. Returns `None` if
-    /// the group does not exist.
+    /// Acknowledges the given entries. Those that were pending are also deleted from the stream.
+    /// Returns `None` if the consumer group does not exist.
     pub fn acknowledge_and_remove(
         &mut self,
         policy: DeletionPolicy,

@@ -9,7 +9,8 @@ use crate::error::CommandResult;
 use crate::handles::collections::MALFORMED;
 use crate::handles::elements::Elements;
 
-/// Typical number of pieces that are read to find the end of a block.
+/// A stream block is stored as several pieces. This is the number of pieces that typically must be
+/// read to reach the end of a block.
 pub(super) const TYPICAL_PIECES_PER_BLOCK: usize = 14;
 
 /// Calls `take` with each piece that starts at or after `start`, until it returns `false`. With
@@ -45,7 +46,8 @@ pub(super) fn for_each_chunk(
     Ok(())
 }
 
-/// Returns the cached first ID of the stream's last piece, which may have been removed since.
+/// Returns the cached ID at which the stream's last piece starts. That piece may have been removed
+/// since the ID was cached.
 pub(super) fn cached_last_chunk_id(elements: &mut Elements<'_, '_, '_>) -> Option<StreamId> {
     elements.cached_end_positions().map(|(millis, sequence)| StreamId { millis, sequence })
 }

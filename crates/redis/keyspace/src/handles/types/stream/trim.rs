@@ -1,4 +1,5 @@
-//! Trims the oldest entries of a stream, reading only the pieces needed to decide what to remove.
+//! Trims the oldest entries of a stream. Only the parts of the stream that are needed to decide
+//! what to remove are read.
 
 use aryavarth_types::list::ListEnd;
 use aryavarth_types::stream::{
@@ -106,15 +107,15 @@ impl StreamEditor {
         Ok(is_found)
     }
 
-    /// Removes whole blocks from a large stream, and loads the first block that remains. Only the
-    /// keys of removed blocks are kept in memory, because there may be many.
+    /// Removes whole blocks from a large stream, and loads the first block that remains. Many
+    /// blocks may be removed, so only their keys are kept in memory, not their contents.
     fn trim_stored(
         &mut self,
         cx: &mut Context<'_, '_>,
         trimming: &mut TrimProgress,
     ) -> CommandResult {
-        // Do not copy trimmed blocks into the unmodified stream, because replicas only need to know
-        // how many entries were removed.
+        // Do not add the trimmed blocks to `unchanged`, the saved copy of the original stream,
+        // because replicas only need to know how many entries were removed.
         let unchanged = self.unchanged.take();
         let mut has_block = false;
         let start = (StreamId::MIN, ListEnd::Left);

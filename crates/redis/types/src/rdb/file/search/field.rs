@@ -81,26 +81,26 @@ pub(super) fn schema_arguments(fields: Vec<Field>) -> Words {
     words
 }
 
-pub(super) fn read(from: &mut ModuleReader<'_, '_>) -> Option<Field> {
-    let name = text(from)?;
-    let mut words = match from.read_unsigned()? {
+pub(super) fn read(reader: &mut ModuleReader<'_, '_>) -> Option<Field> {
+    let name = text(reader)?;
+    let mut words = match reader.read_unsigned()? {
         0 => vec![name],
-        _ => vec![text(from)?, "AS".into(), name],
+        _ => vec![text(reader)?, "AS".into(), name],
     };
-    let kind = from.read_unsigned()?;
-    let flags = from.read_unsigned()?;
-    let _place = from.read_unsigned()?;
+    let kind = reader.read_unsigned()?;
+    let flags = reader.read_unsigned()?;
+    let _place = reader.read_unsigned()?;
     words.extend(match kind {
         TEXT => {
-            let _number = from.read_unsigned()?;
-            let weight = from.read_double()?;
+            let _number = reader.read_unsigned()?;
+            let weight = reader.read_double()?;
             vec!["TEXT".into(), "WEIGHT".into(), weight.to_string().into()]
         }
         NUMERIC => vec!["NUMERIC".into()],
         GEO => vec!["GEO".into()],
-        TAG => tag(from)?,
-        VECTOR => vector(from)?,
-        GEOSHAPE => vec!["GEOSHAPE".into(), one_of("FLAT SPHERICAL", from)?],
+        TAG => tag(reader)?,
+        VECTOR => vector(reader)?,
+        GEOSHAPE => vec!["GEOSHAPE".into(), one_of("FLAT SPHERICAL", reader)?],
         _ => return None,
     });
     let mut unknown = flags & !(IS_PHONETIC | HAS_UNORDERED_VALUES);

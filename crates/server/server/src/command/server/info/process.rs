@@ -153,10 +153,11 @@ pub(super) fn write_cpu_section(page: &mut Page, _: &Server) {
     page.line("used_cpu_user", format_args!("{:.6}", time.user.as_secs_f64()));
 }
 
-/// Returns the `part` quantile (from 0 to 1) of a histogram, interpolated within its bucket.
-pub(super) fn percentile(buckets: &[u64], part: f64) -> f64 {
+/// Returns a quantile of a histogram, interpolating within the bucket that contains it. The
+/// quantile is given as a fraction from 0 to 1.
+pub(super) fn percentile(buckets: &[u64], quantile: f64) -> f64 {
     let total: u64 = buckets.iter().sum();
-    let wanted = part * total as f64;
+    let wanted = quantile * total as f64;
     let mut below = 0.0;
     for (bucket, count) in buckets.iter().enumerate().take(metrics::BUCKETS) {
         let count = *count as f64;

@@ -203,7 +203,7 @@ fn source(page: &mut Page, server: &Server, followed: &replica::SourceState) {
     }
     page.line(
         "slave_priority",
-        // A replica that has removed its data must not be promoted.
+        // Report priority 0 if this replica has removed its data, so that it is not promoted.
         match server.loading.is_serving_suspended() {
             true => 0,
             false => replica::sentinels::replica_priority(
@@ -257,8 +257,8 @@ pub(super) fn write_cluster_section(page: &mut Page, server: &Server) {
     page.line("aryavarth_cluster_led", led);
     page.line("aryavarth_cluster_followed", followed);
     page.line("aryavarth_cluster_leaderless", leaderless);
-    // The sum of terms counts elections, because each one starts a new term even if it has no
-    // winner.
+    // The sum of the Raft terms serves as a count of elections, because every election starts a new
+    // term, even if it has no winner.
     page.line("aryavarth_cluster_terms", terms.sum::<u64>());
 }
 

@@ -100,20 +100,22 @@ struct History {
     /// The state used while the feed is persisted in the change stream, or `None` if it is only in
     /// memory.
     stored: Option<StoredFeedState>,
-    /// The offset from which the feed has been persisted in the change stream. Earlier writes only
-    /// count as acknowledged by a replica once it has reached this offset.
+    /// The offset at which the feed started to be persisted in the change stream. A replica must
+    /// reach this offset before it is considered to have acknowledged any earlier write.
     joined_at: u64,
-    /// The term in which this node leads a replicated server.
+    /// The Raft term in which this node is the leader, if it leads a replicated server.
     term: Option<Term>,
     backlog: Backlog,
-    /// The offset after the last change. Only `PING`, `PUBLISH` and the like follow it.
+    /// The feed offset just after the last command that changed data. Beyond it, the feed contains
+    /// only commands such as `PING` and `PUBLISH`.
     changed_until: u64,
-    /// The offset after the last hash field expiration in the feed, which not all replicas support.
+    /// The offset just after the feed's last hash field expiration. It is tracked because some
+    /// replicas do not support hash field expiration.
     field_deadlines_until: u64,
     /// The keyspace of the database chosen by the last `SELECT` in the feed.
     selected: Option<KeyspaceNumber>,
-    /// Set while committed batches are ignored because a single command represents them. See
-    /// [`ReplicationFeed::run_and_replicate_commands`].
+    /// Whether committed batches are currently left out of the feed, because a single command is
+    /// replicated in their place. See [`ReplicationFeed::run_and_replicate_commands`].
     skips_batches: bool,
     /// Whether the feed has been closed for shutdown. See [`ReplicationFeed::close`].
     is_closed: bool,
@@ -292,9 +294,9 @@ impl ReplicationFeed {
         }
     }
 
-    /// Runs `work`, and sends replicas `commands` in place of the individual writes that it makes.
-    /// No substitution is made if the feed is persisted in the change stream. The caller must have
-    /// locked all keys.
+    /// Runs `work`, and replicates it as `commands` instead of as the individual writes that it
+    /// makes. No substitution is made if the feed is persisted in the change stream. The caller
+    /// must have locked all keys.
     ///
     /// # Errors
     /// Returns the error from `work`. Because the work may have been partly done, replicas then
@@ -324,10 +326,10 @@ impl ReplicationFeed {
 
     /// Starts a new replication history, dropping all replicas and forcing a full
     /// resynchronization.
-    pub fn restart(&self, why: &'static str) {
+    pub fn restart(&self, reason: &'static str) {
         let mut history = self.history.lock();
         if self.has(&history) {
-            history.restart(why);
+            history.restart(reason);
             self.grown.notify_all();
         }
     }
@@ -339,8 +341,8 @@ impl Observer for ReplicationFeed {
         if history.skips_batches || !self.is_enabled() {
             return;
         }
-        // A batch whose outcome is unknown is marked `Undescribed`. Ignore the replication data
-        // that such a batch carries for the change stream.
+        // A batch whose outcome is unknown is marked `Undescribed`. Such a batch may contain
+        // replication data intended for the change stream, but that data must be ignored.
         let may_have_span = history.stored.is_some() && notes != [BatchAnnotation::Undescribed];
         let before = history.backlog.end_offset();
         if let Some(span) = may_have_span.then(|| ReplicationSpan::from_batch(batch)).flatten() {
@@ -439,8 +441,8 @@ impl History {
         self.backlog.free_before(needed.min(self.relayed.unwrap_or(u64::MAX)));
     }
 
-    /// Drops the replicas that might ignore hash field expirations. They are told the reason when
-    /// they ask for a snapshot.
+    /// Marks the replicas that might ignore hash field expirations as dropped. Such a replica is
+    /// told the reason when it next requests a snapshot.
     fn drop_replicas_without_field_deadlines(&mut self) {
         self.field_deadlines_until = self.backlog.end_offset();
         let lacks_them =
@@ -477,8 +479,8 @@ impl History {
         }
     }
 
-    /// Returns whether commands are downgraded for older replicas, and so differ from those in the
-    /// change stream or from the source.
+    /// Returns whether commands are downgraded for older replicas. If so, the commands sent differ
+    /// from those stored in the change stream or received from the replication source.
     fn has_older_format(&self) -> bool {
         matches!(self.format, ReplicaFormat::Redis6 | ReplicaFormat::Redis7)
     }

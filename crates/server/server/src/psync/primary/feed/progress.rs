@@ -17,8 +17,8 @@ pub(crate) enum ReplicaPhase {
     Admitted,
     /// The replica is receiving a snapshot, or changes replayed from the change stream.
     Snapshot,
-    /// The replica has been sent a snapshot of unannounced length, and gets nothing more until it
-    /// acknowledges it.
+    /// The replica has been sent a snapshot whose length was not announced in advance. Nothing more
+    /// is sent until the replica acknowledges the snapshot.
     Loading,
     /// The replica is receiving the live stream.
     Online,
@@ -52,7 +52,8 @@ pub(crate) struct ReplicaProgress {
     pub acknowledges: bool,
     /// The offset up to which the replica's sender thread has read the stream.
     pub(super) sent: u64,
-    /// The replica's last acknowledged offset, and when it arrived on the monotonic clock.
+    /// The last offset that the replica acknowledged, and the monotonic time at which that
+    /// acknowledgement arrived.
     pub(super) acknowledged: Option<(u64, Duration)>,
 }
 
@@ -156,10 +157,11 @@ impl ReplicationFeed {
     }
 
     /// Drops unresponsive replicas, and disables the feed if it has had no replica for a long time.
-    /// Also limits replica lag to half of `clients_memory`. Called several times a second.
-    pub fn check_replica_timeouts(&self, clients_memory: usize) -> FeedCheckResult {
+    /// Also caps the number of bytes by which a replica may fall behind at half of
+    /// `client_memory_limit`. Called several times a second.
+    pub fn check_replica_timeouts(&self, client_memory_limit: usize) -> FeedCheckResult {
         let mut history = self.history.lock();
-        history.max_lag = MAX_LAG.min(clients_memory as u64 / 2);
+        history.max_lag = MAX_LAG.min(client_memory_limit as u64 / 2);
         history.trim();
         let settings = history.settings;
         let mut dropped = Vec::new();

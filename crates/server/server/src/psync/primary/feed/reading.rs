@@ -38,8 +38,9 @@ impl ReplicationFeed {
     }
 
     /// Starts retaining changes for a replica that is about to receive a snapshot, and enables the
-    /// feed unless it is relaying. `applied` is the dataset's position in the source's stream, if
-    /// there is a source. The caller must have locked all keys.
+    /// feed unless it is already relaying a source's stream. If this server replicates from a
+    /// source, `applied` is the position up to which it has applied that source's stream. The
+    /// caller must have locked all keys.
     ///
     /// Returns the position of the snapshot, or `None` while a command from the source is only
     /// partly applied.
@@ -55,8 +56,8 @@ impl ReplicationFeed {
             self.observed.set_replication_feed_enabled(true);
             history.selected = None;
             if history.backlog.end_offset() == 0 {
-                // Advance past offset 0, which RedisShake does not acknowledge. It would otherwise
-                // never receive the stream.
+                // Append a `PING` so that the offset is not 0. RedisShake does not acknowledge
+                // offset 0, so it would never be sent the replication stream.
                 history.backlog.append(&cmd("PING").to_resp_bytes());
             }
             ReplicationPosition::new(&history.id, history.backlog.end_offset())

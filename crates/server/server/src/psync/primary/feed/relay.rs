@@ -22,24 +22,26 @@ use aryavarth_write_path::EncodedCommands;
 use super::{History, ReplicationFeed};
 use crate::psync::position::{OffsetAccuracy, ReplicationPosition};
 
-/// An earlier replication history that the feed continues under a new ID.
+/// The replication history that preceded the current one. The feed continues it under a new
+/// replication ID.
 pub(super) struct PreviousHistory {
     pub end: ReplicationPosition,
     resumption: ResumeMode,
 }
 
-/// How the replicas of a previous history resume.
+/// How replicas that were following the previous replication history resume replication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ResumeMode {
     FromBacklog,
-    /// Replicas resume from the change stream, which contains the previous history and continues to
-    /// store it.
+    /// Replicas resume from the change stream, which contains the previous replication history and
+    /// continues to record replication data.
     FromChangeStream,
 }
 
 impl ReplicationFeed {
-    /// Switches the feed from translating local batches to relaying a source's bytes. The dataset
-    /// must be at `position`.
+    /// Makes the feed forward the source's replication stream unchanged, instead of generating
+    /// commands from local write batches. `position` must be the point in that stream up to which
+    /// the dataset has been updated.
     pub fn begin_relay(&self, position: &ReplicationPosition) {
         let mut history = self.history.lock();
         if history.has_older_format() {
@@ -55,7 +57,8 @@ impl ReplicationFeed {
         self.grown.notify_all();
     }
 
-    /// Continues relaying under the source's new replication ID. The relay must be at `end`.
+    /// Continues relaying under the source's new replication ID. The stream must have been relayed
+    /// exactly up to `end`.
     pub fn adopt_source_id(&self, end: &ReplicationPosition, id: &str) {
         let mut history = self.history.lock();
         if history.relayed.is_some() {
@@ -65,7 +68,7 @@ impl ReplicationFeed {
     }
 
     /// Appends a command or transaction that occupies `offsets` in the source's stream.
-    pub fn relay_command(&self, offsets: Range<u64>, packed: &[u8]) {
+    pub fn relay_command(&self, offsets: Range<u64>, encoded_command: &[u8]) {
         let mut history = self.history.lock();
         if history.relayed.is_none() {
             return;
@@ -74,15 +77,15 @@ impl ReplicationFeed {
         let is_useless = history.replicas.is_empty()
             && history.tap.is_none()
             && length > history.settings.backlog_size;
-        // The length can differ from the source's, because search index commands are renamed when
-        // they are read.
-        if is_useless || length != packed.len() as u64 {
+        // `encoded_command` can differ in length from what the source sent, because search index
+        // commands are renamed when they are read from the source.
+        if is_useless || length != encoded_command.len() as u64 {
             history.drop_replicas("a command of the source cannot be passed on");
             history.skip_to(offsets.end);
         } else {
-            history.backlog.append(packed);
+            history.backlog.append(encoded_command);
             history.changed_until = offsets.end;
-            if history.format == ReplicaFormat::Auto && sets_field_deadlines(packed) {
+            if history.format == ReplicaFormat::Auto && sets_field_deadlines(encoded_command) {
                 history.drop_replicas_without_field_deadlines();
             }
         }
@@ -96,8 +99,9 @@ impl ReplicationFeed {
         history.trim();
     }
 
-    /// Switches from relaying a source to acting as a primary. The replication history continues
-    /// from `end` under a new ID. The dataset must be at `end`, with no write in flight.
+    /// Stops relaying the source's replication stream and starts acting as a primary. The
+    /// replication history continues from `end` under a new ID. The dataset must reflect the stream
+    /// exactly up to `end`, and no write may be in flight.
     pub fn continue_as_primary(&self, end: &ReplicationPosition, resumption: ResumeMode) {
         self.begin_relay(end);
         let mut history = self.history.lock();
@@ -110,9 +114,11 @@ impl ReplicationFeed {
         }
     }
 
-    /// Stops relaying the source's stream, and forces all replicas to resynchronize. Offsets still
-    /// continue from `offset`, because Sentinels compare this server's offset with those of
-    /// replicas that missed the failover.
+    /// Stops relaying the source's replication stream, and forces all replicas to resynchronize.
+    ///
+    /// The replication offset is not reset, but continues from `offset`. This matters because
+    /// Sentinels compare this server's offset with the offsets of replicas that missed the
+    /// failover.
     pub fn abandon_relay(&self, offset: u64) {
         let mut history = self.history.lock();
         if !self.is_enabled() {
@@ -122,8 +128,9 @@ impl ReplicationFeed {
         }
     }
 
-    /// Returns this primary's position under whichever replication ID other servers are most likely
-    /// to know. No write may be in flight.
+    /// Returns this primary's replication position, using either the current or the previous
+    /// replication ID, whichever other servers are more likely to know. Must not be called while a
+    /// write is in flight.
     pub fn position(&self) -> Option<ReplicationPosition> {
         let history = self.history.lock();
         let previous = history.previous.as_ref().map(|previous| &previous.end);

@@ -1,5 +1,6 @@
-//! The stored feed, which is the tail of the persistent change stream. It shares its ID, offsets
-//! and bytes with the stream's [spans](aryavarth_keyspace::changes::spans).
+//! The stored feed, a replication feed whose in-memory backlog is the tail of the persistent change
+//! stream. It shares its ID, offsets and bytes with the stream's
+//! [spans](aryavarth_keyspace::changes::spans).
 //!
 //! # Invariant
 //! - A replica receives nothing, not even a `PING`, before its span has committed. The next leader
@@ -31,13 +32,14 @@ impl ReplicationFeed {
         self.history.lock().stored.is_some()
     }
 
-    /// Returns whether the feed can [join](ReplicationFeed::attach_to_change_stream) the change stream
-    /// without forcing any replica to resynchronize.
+    /// Returns whether the feed can [join](ReplicationFeed::attach_to_change_stream) the change
+    /// stream without forcing any replica to resynchronize.
     pub fn can_attach_to_change_stream(&self) -> bool {
         self.history.lock().may_join()
     }
 
-    /// Switches the feed on at the end of the change stream. The caller must have locked all keys.
+    /// Enables the replication feed, starting at the current end of the change stream. The caller
+    /// must have locked all keys.
     pub fn attach_to_change_stream(&self, cursor: ReplicationCursor) {
         let mut history = self.history.lock();
         if history.may_join() {
@@ -53,8 +55,8 @@ impl ReplicationFeed {
     }
 
     /// Retains all new changes for a replica while it catches up from the change stream. Returns
-    /// the replication ID and the offset up to which it must read, or `None` if the feed is not
-    /// stored.
+    /// the replication ID and the offset up to which the replica must read that stream, or `None`
+    /// if the feed is not being persisted in the change stream.
     pub fn retain_backlog_for_replica(&self, client: ClientId) -> Option<(String, u64)> {
         let mut history = self.history.lock();
         let offset = history.stored.is_some().then(|| history.backlog.end_offset())?;
@@ -101,7 +103,8 @@ impl ReplicationFeed {
         self.history.lock().stored.as_ref().is_some_and(|it| !it.messages.is_empty())
     }
 
-    /// Takes the queued messages, if any, as a note to be committed with a batch.
+    /// Takes the queued messages, if any, and returns them as an annotation to be committed with a
+    /// batch.
     pub fn take_messages(&self) -> Option<BatchAnnotation> {
         let commands = std::mem::take(self.history.lock().stored.as_mut()?).messages;
         (!commands.is_empty())
@@ -140,9 +143,9 @@ impl History {
         }
     }
 
-    /// Stops persisting the feed and continues in memory, after a batch was not recorded in the
-    /// change stream. The replication ID can be kept, because the change stream will not use it
-    /// again.
+    /// Stops persisting the replication feed and keeps it only in memory. This is called when a
+    /// batch was not recorded in the change stream. The feed can keep its replication ID, because
+    /// the change stream will not use that ID again.
     pub(super) fn detach_from_change_stream(&mut self) {
         if let Some(stored) = self.stored.take() {
             tracing::warn!(

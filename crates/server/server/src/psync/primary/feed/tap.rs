@@ -1,4 +1,4 @@
-//! A tap on the feed, which collects changes so that they can be appended to a file.
+//! A tap that captures the changes in the replication feed, so that they can be appended to a file.
 //!
 //! The tap is not a replica. It has its own buffer, and does not affect replication offsets, `WAIT`
 //! or the replicas listed by `INFO`.
@@ -13,17 +13,18 @@ use crate::psync::position::ReplicationPosition;
 pub(super) struct FeedCapture {
     /// The backlog offset up to which bytes have been copied into the capture buffer.
     pub offset: u64,
-    /// The buffered complete commands, or the reason why some were lost.
+    /// The complete commands in the capture buffer, or an error that explains why commands were
+    /// lost.
     pub commands: Result<Vec<u8>, &'static str>,
-    /// Number of bytes returned by the last read. They have reached the file by the time the next
-    /// read begins.
+    /// Number of bytes that the last read of the capture buffer returned. These bytes will have
+    /// been written to the file by the time the next read begins.
     taken: usize,
 }
 
 impl ReplicationFeed {
-    /// Starts collecting all later changes, and enables the feed unless it is relaying. `applied`
-    /// is the dataset's position in the source's stream, if there is a source. The caller must have
-    /// locked all keys.
+    /// Starts collecting all later changes, and enables the feed unless it is already relaying a
+    /// source's stream. If this server replicates from a source, `applied` is the position up to
+    /// which it has applied that source's stream. The caller must have locked all keys.
     pub fn start_capture(&self, applied: Option<ReplicationPosition>) {
         let mut history = self.history.lock();
         if history.relayed.is_some() {
