@@ -17,9 +17,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::DiskFullness;
+use aryavarth::{DiskFullness, WriteBatch};
 use aryavarth_base::clock;
+use aryavarth_topology::{CHANGES, log_group};
 
+use super::propose::without_records;
 use super::{BatchError, ChainState, ProposalStatus, ProposedBatch, QueueState};
 
 /// Maximum time that writes wait for compaction to restore the disk reserve.
@@ -36,9 +38,19 @@ pub(crate) struct DiskState {
     of_open_batch: Option<DiskFullness>,
     /// Monotonic timestamp at which writes started waiting for compaction.
     backlogged_since: Option<Duration>,
-    /// Monotonic timestamp until which batches are rejected instead of deferred, because the last
-    /// wait timed out. A client that keeps retrying could otherwise block all other writes.
-    no_deferral_until: Duration,
+    /// The size in bytes of the last batch whose wait for compaction timed out, and the monotonic
+    /// timestamp of that timeout.
+    last_timeout: Option<(u64, Duration)>,
+}
+
+impl DiskState {
+    /// Returns `false` if `batch` is at least half as large as one whose wait has recently timed
+    /// out. A client that keeps retrying could otherwise block all other writes.
+    pub(super) fn may_wait_for_compaction(&self, batch: &WriteBatch) -> bool {
+        self.last_timeout.is_none_or(|(bytes, at)| {
+            batch.bytes() < bytes / 2 || clock::monotonic_now() >= at + MAX_COMPACTION_WAIT
+        })
+    }
 }
 
 impl QueueState {
@@ -55,25 +67,47 @@ impl QueueState {
         if self.has_deferred_batches() {
             return Ok(ProposalStatus::Deferred);
         }
-        match self.log.propose(proposed)? {
-            ProposalStatus::Deferred if clock::monotonic_now() < self.disk.no_deferral_until => {
-                Err(BatchError::DiskFull)
-            }
-            status => Ok(status),
-        }
+        self.log.propose(proposed)
     }
 
     /// Proposes the deferred batches again. If one of them is rejected or has waited too long, the
     /// later ones fail with it, because they may depend on its effects.
     pub(super) fn retry_deferred_batches_at(&mut self, now: Duration) {
-        let Err(error) = self.propose_deferred_batches(now) else { return };
+        let mut outcome = self.propose_deferred_batches(now);
+        if outcome == Err(BatchError::DiskFull) && self.drop_deferred_change_records().is_some() {
+            outcome = self.propose_deferred_batches(now);
+            if outcome.is_ok() {
+                let shard = self.queue_id.shard();
+                log_group!(WARN, shard, "change stream interrupted: disk full");
+            }
+        }
+        let Err(error) = outcome else { return };
         self.chain_state = ChainState::Broken;
         while let Some(batch) = self.in_flight.iter_mut().find(|batch| batch.is_deferred) {
             batch.is_deferred = false;
             let proposed = Arc::clone(&batch.proposed);
-            self.invalidate_batch_readers(&proposed.batch);
-            self.reject_batch(proposed.number, error.clone());
+            self.fail_proposal(&proposed, error.clone());
         }
+    }
+
+    /// Removes the change stream records from the first deferred batch, so that it can use the
+    /// reserve. Returns `None` if that would not help, or if a later batch already continues the
+    /// stream and would therefore hide the gap from consumers.
+    fn drop_deferred_change_records(&mut self) -> Option<()> {
+        let mut deferred = self.in_flight.iter_mut().filter(|batch| batch.is_deferred);
+        let first = deferred.next()?;
+        let claim = first.claim_without_records.take()?;
+        let writes_stream =
+            |batch: &WriteBatch| batch.operations().any(|it| it.keyspace == CHANGES.number);
+        if deferred.any(|later| writes_stream(&later.proposed.batch)) {
+            return None;
+        }
+        let shard = self.queue_id.shard();
+        let batch = without_records(&first.proposed.batch, first.operations, shard, claim)?;
+        self.bytes_in_flight = self.bytes_in_flight - first.proposed.batch.bytes() + batch.bytes();
+        first.proposed = Arc::new(ProposedBatch { batch: Arc::new(batch), ..*first.proposed });
+        first.overlay.clear();
+        Some(())
     }
 
     fn propose_deferred_batches(&mut self, now: Duration) -> Result<(), BatchError> {
@@ -85,7 +119,7 @@ impl QueueState {
                 ProposalStatus::InFlight => batch.is_deferred = false,
                 ProposalStatus::Deferred if now < batch.proposed_at + MAX_COMPACTION_WAIT => break,
                 ProposalStatus::Deferred => {
-                    self.disk.no_deferral_until = now + MAX_COMPACTION_WAIT;
+                    self.disk.last_timeout = Some((batch.proposed.batch.bytes(), now));
                     return Err(BatchError::DiskFull);
                 }
                 ProposalStatus::Committed => unreachable!("a log that defers commits later"),
@@ -150,13 +184,17 @@ impl QueueState {
 
 #[cfg(test)]
 mod tests {
-    use aryavarth::{KeyspaceNumber, Term, WriteEffect};
+    use aryavarth::{KeyspaceNumber, SpaceClaim, Term, WriteEffect};
+    use aryavarth_topology::ShardId;
     use parking_lot::Mutex;
 
     use super::*;
-    use crate::{BatchNumber, Log, QueueId, TermReadiness, WriteQueue};
+    use crate::{
+        BatchAnnotation, BatchNumber, ChangeRecorder, Log, QueueId, TermReadiness, WriteQueue,
+    };
 
-    /// A log that defers batches once it has accepted as many as it has room for.
+    /// A log that defers batches once it has accepted as many as it has room for. It never has
+    /// room for change stream records.
     #[derive(Default)]
     struct SmallLog {
         capacity: Mutex<usize>,
@@ -167,8 +205,11 @@ mod tests {
     impl Log for SmallLog {
         fn propose(&self, batch: &Arc<ProposedBatch>) -> Result<ProposalStatus, BatchError> {
             let mut accepted = self.accepted.lock();
-            if accepted.len() == *self.capacity.lock() {
-                return Ok(ProposalStatus::Deferred);
+            if accepted.len() == *self.capacity.lock()
+                || batch.batch.operations().any(|it| it.key == b"record")
+            {
+                let status = batch.may_wait_for_compaction.then_some(ProposalStatus::Deferred);
+                return status.ok_or(BatchError::DiskFull);
             }
             accepted.push(batch.number.0);
             Ok(ProposalStatus::InFlight)
@@ -203,6 +244,55 @@ mod tests {
         queue.retry_deferred_batches();
         assert_eq!(*log.accepted.lock(), [1, 2]);
         assert!(!queue.lock().must_wait_for_disk_space());
+    }
+
+    struct Recorder;
+
+    impl ChangeRecorder for Recorder {
+        fn record(
+            &self,
+            _: ShardId,
+            _: Option<WriteEffect<'_>>,
+            batch: &mut WriteBatch,
+            _: &[BatchAnnotation],
+        ) {
+            batch.in_keyspace(CHANGES.number).set("record", "DEL key");
+        }
+
+        fn committed(&self) {}
+    }
+
+    #[test]
+    fn a_deferred_removal_drops_its_change_records_unless_a_later_batch_would_hide_the_gap() {
+        for (batches, error) in [(1, None), (2, Some(BatchError::DiskFull))] {
+            let log = Arc::new(SmallLog { capacity: Mutex::new(2), ..SmallLog::default() });
+            let queue = WriteQueue::new(QueueId::FIRST, log, Arc::default());
+            assert!(queue.lock().observed.recorder.set(Arc::new(Recorder)).is_ok());
+            for _ in 0..batches {
+                let mut batch = WriteBatch::new();
+                batch.remove("key");
+                batch.set_space_claim(SpaceClaim::Remove);
+                queue.lock().propose(batch);
+            }
+            queue.lock().retry_deferred_batches_at(clock::monotonic_now() + MAX_COMPACTION_WAIT);
+            assert!(!queue.lock().has_deferred_batches());
+            queue.on_batches_completed(BatchNumber(batches));
+            assert_eq!(queue.batch_outcomes().batch_error(BatchNumber::FIRST), error);
+            assert_eq!(queue.lock().bytes_in_flight, 0);
+        }
+    }
+
+    #[test]
+    fn a_small_batch_still_waits_after_a_large_one_has_timed_out() {
+        let queue = WriteQueue::new(QueueId::FIRST, Arc::new(SmallLog::default()), Arc::default());
+        queue.lock().stage_write(KeyspaceNumber::DEFAULT, &[0; 500], WriteEffect::Remove);
+        queue.flush();
+        queue.lock().retry_deferred_batches_at(clock::monotonic_now() + MAX_COMPACTION_WAIT);
+        assert!(queue.lock().single_until > Duration::ZERO);
+        queue.on_batches_completed(BatchNumber::FIRST);
+        assert_eq!(queue.lock().begin_term(Term(0)), TermReadiness::Ready);
+        assert_eq!(propose_removal(&queue), Ok(()));
+        assert!(queue.lock().has_deferred_batches());
     }
 
     #[test]

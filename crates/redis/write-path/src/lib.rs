@@ -223,6 +223,8 @@ struct InFlight {
     /// Whether the batch has yet to be accepted by the log. If so, all later batches are deferred
     /// too.
     is_deferred: bool,
+    /// The claim that the batch would have without its change stream records, if it has any.
+    claim_without_records: Option<aryavarth::SpaceClaim>,
 }
 
 /// A condition under which writes are rejected without being attempted.

@@ -19,6 +19,9 @@ pub struct ProposedBatch {
     pub chain: ProposalChain,
     /// How full the disk was when the batch's commands were accepted.
     pub fullness: DiskFullness,
+    /// Whether the log may defer the batch until compaction has made room for it. Otherwise, the log
+    /// must reject a batch that does not fit, without asking compaction for the space.
+    pub may_wait_for_compaction: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -190,12 +190,16 @@ impl QueueState {
         // use the reserved disk space.
         batch.set_space_claim(if has_records { SpaceClaim::Growth } else { claim });
         let chain = self.chain;
-        let wrap =
-            |batch| Arc::new(ProposedBatch { number, batch: Arc::new(batch), chain, fullness });
+        let wrap = |batch: WriteBatch| {
+            let may_wait_for_compaction = self.disk.may_wait_for_compaction(&batch);
+            let batch = Arc::new(batch);
+            Arc::new(ProposedBatch { number, batch, chain, fullness, may_wait_for_compaction })
+        };
+        let mut claim_without_records = has_records.then_some(claim);
         let mut proposed = wrap(batch);
         let mut accepted = self.offer_to_log(&proposed);
         if accepted == Err(BatchError::DiskFull)
-            && has_records
+            && let Some(claim) = claim_without_records.take()
             && let Some(own) = without_records(&proposed.batch, operations, shard, claim)
         {
             proposed = wrap(own);
@@ -223,18 +227,28 @@ impl QueueState {
                 let proposed_at = clock::monotonic_now();
                 self.bytes_in_flight += proposed.batch.bytes();
                 let is_deferred = status == ProposalStatus::Deferred;
-                let flying =
-                    InFlight { proposed, overlay, notes, operations, proposed_at, is_deferred };
+                let flying = InFlight {
+                    proposed,
+                    overlay,
+                    notes,
+                    operations,
+                    proposed_at,
+                    is_deferred,
+                    claim_without_records,
+                };
                 self.in_flight.push_back(flying);
             }
-            Err(error) => {
-                if matches!(error, BatchError::Io(_) | BatchError::DiskFull) {
-                    self.single_until = clock::monotonic_now() + SINGLE_COMMAND_PERIOD;
-                }
-                self.invalidate_batch_readers(&proposed.batch);
-                self.reject_batch(number, error);
-            }
+            Err(error) => self.fail_proposal(&proposed, error),
         }
+    }
+
+    /// Fails a batch that the log did not take, either when it was first proposed or on a retry.
+    pub(super) fn fail_proposal(&mut self, proposed: &ProposedBatch, error: BatchError) {
+        if matches!(error, BatchError::Io(_) | BatchError::DiskFull) {
+            self.single_until = clock::monotonic_now() + SINGLE_COMMAND_PERIOD;
+        }
+        self.invalidate_batch_readers(&proposed.batch);
+        self.reject_batch(proposed.number, error);
     }
 
     /// Triggers the watches on all keys of a batch.
@@ -264,7 +278,7 @@ fn head_in_flight(in_flight: &VecDeque<InFlight>, shard: ShardId) -> Option<Writ
 ///
 /// The copy keeps the first `operations` operations and deletes the change stream's head record, so
 /// that consumers see a gap in the stream.
-fn without_records(
+pub(super) fn without_records(
     batch: &WriteBatch,
     operations: usize,
     shard: ShardId,

@@ -125,7 +125,8 @@ impl Log for RaftLog {
         aryavarth::check_batch_fits_entry(&proposed.batch)?;
         let group = local.group().ok_or(BatchError::NotLed)?;
         let id = self.id(proposed.number);
-        let reservation = match group.reserve_space(&proposed.batch, proposed.fullness) {
+        let may_wait = proposed.may_wait_for_compaction;
+        let reservation = match group.reserve_space(&proposed.batch, proposed.fullness, may_wait) {
             SpaceDecision::Reserved(reservation) => reservation,
             SpaceDecision::Rejected => return Err(BatchError::DiskFull),
             SpaceDecision::Deferred if !group.is_leader() => return Err(BatchError::NotLed),

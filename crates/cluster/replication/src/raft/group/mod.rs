@@ -132,8 +132,14 @@ impl Group {
 
     /// Tries to reserve disk space for `batch` on the leader, without waiting for compaction.
     /// `fullness` is the [state of the disks](Group::disk_fullness) at the time when the batch's
-    /// commands were accepted.
-    pub fn reserve_space(&self, batch: &WriteBatch, fullness: DiskFullness) -> SpaceDecision {
+    /// commands were accepted. Compaction is asked for missing space only if
+    /// `may_wait_for_compaction` is set, because that request holds back all other writers.
+    pub fn reserve_space(
+        &self,
+        batch: &WriteBatch,
+        fullness: DiskFullness,
+        may_wait_for_compaction: bool,
+    ) -> SpaceDecision {
         let claim = batch.space_claim();
         let bytes = stored_size(batch);
         let can_grow = fullness < DiskFullness::Tight;
@@ -155,9 +161,11 @@ impl Group {
         if (can_grow && is_small(pending)) || (fits_majority(pending) && fits_here(pending)) {
             return SpaceDecision::Reserved(reservation);
         }
+        let will_fit =
+            || may_wait_for_compaction && store.request_room(own_claim, required_space(bytes));
         // Other pending entries are counted twice if they have already reached a disk, so they may
         // delay this batch but must not cause its rejection.
-        if fits_majority(bytes) && store.request_room(own_claim, required_space(bytes)) {
+        if fits_majority(bytes) && (will_fit() || fits_here(bytes)) {
             SpaceDecision::Deferred
         } else {
             SpaceDecision::Rejected
