@@ -235,6 +235,10 @@ impl CompletionTask {
                 _ => run_blocking_in_place(|| self.complete(&mut taken, &write_queues)),
             }
             wake();
+            // The timer is not polled while results keep arriving from busy queues.
+            if next.is_some_and(|at| at <= clock::monotonic_now()) {
+                self.propose_due_batches(&write_queues);
+            }
         }
     }
 
@@ -336,6 +340,42 @@ mod tests {
         assert_eq!(queue.batch_outcomes().batch_error(BatchNumber(1)), Some(BatchError::NotLed));
         assert_eq!(queue.batch_outcomes().batch_error(BatchNumber(2)), None);
         assert!(queue.lock().is_quiescent());
+    }
+
+    /// A fake log that defers a batch once, where [`Fickle`] would reject it.
+    struct DeferringLog(Fickle);
+
+    impl Log for DeferringLog {
+        fn propose(&self, proposed: &Arc<ProposedBatch>) -> Result<ProposalStatus, BatchError> {
+            if !self.0.refuses.swap(false, Ordering::SeqCst) {
+                return self.0.propose(proposed);
+            }
+            let batch = BatchId { queue_id: QueueId::FIRST, number: proposed.number };
+            self.0.completions.schedule_retry(batch);
+            Ok(ProposalStatus::Deferred)
+        }
+
+        fn complete_after(&self, number: BatchNumber) {
+            self.0.complete_after(number);
+        }
+    }
+
+    #[test]
+    fn a_deferred_batch_is_retried_while_other_results_keep_arriving() {
+        let (completion_task, completions) = CompletionTask::new();
+        let refuses = Arc::new(AtomicBool::new(true));
+        let log = DeferringLog(Fickle { completions: completions.clone(), refuses });
+        let write_queues = WriteQueues::new(QueueRouting::One, [Arc::new(log) as Arc<dyn Log>]);
+        let queue = write_queues.get(QueueId::FIRST);
+        queue.lock().stage_write(KeyspaceNumber::DEFAULT, b"key", WriteEffect::Remove);
+        queue.flush();
+        let id = |number| BatchId { queue_id: QueueId::FIRST, number: BatchNumber(number) };
+        let keep_busy = move || completions.send(id(99), 0, Ok(()));
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+        runtime.spawn(completion_task.run(write_queues.clone(), keep_busy));
+        let completed = write_queues.wait_for_completion(id(1));
+        let timeout = Duration::from_secs(60);
+        assert!(runtime.block_on(async { tokio::time::timeout(timeout, completed).await }).is_ok());
     }
 
     #[test]
