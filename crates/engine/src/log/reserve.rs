@@ -336,6 +336,9 @@ pub struct DiskReserve {
     is_ample: AtomicBool,
     /// The number of bytes reserved for removals in addition to their ordinary share.
     bulk_removal: AtomicU64,
+    /// Whether an oversized file may be truncated. Initially it may not, because it could hold the
+    /// space for a [bulk removal](bulk_removal) that the application is about to request again.
+    may_shrink: AtomicBool,
 }
 
 impl DiskReserve {
@@ -350,6 +353,7 @@ impl DiskReserve {
             refused: AtomicU64::new(0),
             is_ample: AtomicBool::new(true),
             bulk_removal: AtomicU64::new(0),
+            may_shrink: AtomicBool::new(false),
         }
     }
 
@@ -392,9 +396,13 @@ impl DiskReserve {
     fn resize(&self, file: &dyn DiskFile, now: u64, soon: u64) -> Result<()> {
         let held = file.length();
         let failed = |error| Error::io("resize", &self.path, error);
-        if held >= soon {
+        if held <= 2 * soon {
+            self.allow_shrinking();
+        } else if self.may_shrink.load(Ordering::Relaxed) {
             // Shrink the reserve if the log has become much smaller. A failure here is harmless.
-            let _ = if held > 2 * soon { file.truncate(soon) } else { Ok(()) };
+            let _ = file.truncate(soon);
+        }
+        if held >= soon {
             return Ok(());
         }
         // Check the free space first, because some file systems are slow to reject an allocation
@@ -636,6 +644,29 @@ mod tests {
 
         reserve.set_quotas(segments.shares(0).with_unsettled_bytes(3 * MIN_SHARE));
         assert_eq!(outlook(), (DiskFullness::Backlogged, true));
+    }
+
+    #[test]
+    #[cfg(feature = "server")]
+    fn the_space_for_a_bulk_removal_is_kept_until_the_first_request_after_a_restart() {
+        const BYTES: u64 = 1 << 20;
+        let disk = SimDisk::new();
+        disk.set_capacity(8 * BYTES);
+        let open = || {
+            let options = Options::tiny_for_tests().maintenance(Maintenance::Manual);
+            KvStore::open_with("/store", options.disk(Arc::new(disk.clone()))).unwrap()
+        };
+        let store = open();
+        store.set("key", "value").unwrap();
+        store.reserve_for_bulk_removal(|| BYTES);
+        store.close().unwrap();
+
+        let store = open();
+        let segments = &store.contents().segments;
+        segments.replenish_disk_reserve(0).unwrap();
+        assert!(segments.reserve.reserved_bytes() >= BYTES);
+        store.reserve_for_bulk_removal(|| 0);
+        assert!(segments.reserve.reserved_bytes() < BYTES);
     }
 
     #[test]

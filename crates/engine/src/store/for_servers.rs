@@ -324,11 +324,13 @@ impl KvStore {
         let is_needed = space.free.saturating_add(space.reserved) <= AMPLE_SPACE
             && !self.core().compactor.saves_space.load(Ordering::Relaxed);
         let bytes = if is_needed { bytes() } else { 0 };
-        if bytes == 0 && reserve.bulk_removal_bytes() == 0 {
-            return;
+        let mut has_changed = false;
+        if bytes > 0 || reserve.bulk_removal_bytes() > 0 {
+            reserve.set_quotas(segments.shares(0));
+            has_changed = reserve.resize_for_bulk_removal(bytes);
         }
-        reserve.set_quotas(segments.shares(0));
-        if reserve.resize_for_bulk_removal(bytes) {
+        let may_be_oversized = reserve.allow_shrinking();
+        if has_changed || may_be_oversized {
             // If this fails, the reserve is completed before the log grows again.
             let _ = segments.replenish_disk_reserve(0);
         }

@@ -29,7 +29,7 @@ use crate::eviction::size::DataSizeTracker;
 use crate::host::Host;
 use crate::memory::{ClientMemory, MemoryCharge, MemoryMeter};
 use crate::shutdown::Shutdown;
-use crate::trim_reserve::TrimReserve;
+use crate::trim_reserve::{self, TrimReserve};
 use crate::write_lock::WriteLock;
 
 /// A server's dataset, together with its size limits and the write queues through which it is
@@ -91,7 +91,7 @@ impl Data {
         let eviction = EvictionState::default();
         eviction.apply_settings(settings.maxmemory, settings.maxmemory_policy, &store);
         let size = DataSizeTracker::new(&databases);
-        Data {
+        let data = Data {
             limit: DataLimit::new(settings.maxmemory, settings.maxmemory_policy, &store, size),
             is_sharded: cluster.is_some() && settings.mode() != Mode::Replicated,
             config,
@@ -108,7 +108,10 @@ impl Data {
             copied_records: AtomicU32::new(0),
             trim_reserve: TrimReserve::default(),
             changes,
-        }
+        };
+        // The store does not remember this reserve, so restore it before writes can take its space.
+        trim_reserve::update(&data);
+        data
     }
 
     #[inline]

@@ -3,7 +3,7 @@
 //! The ordinary share is a fixed fraction of the log, which suffices for removals that can be split
 //! into small batches. Only the application knows how large its largest indivisible removal can
 //! be, so it requests the additional space. The request is not stored, and has to be repeated after
-//! the store is reopened.
+//! the store is reopened. The reserve file keeps its size until then, unless data is added first.
 
 use std::sync::atomic::Ordering;
 
@@ -19,6 +19,12 @@ impl DiskReserve {
         self.bulk_removal.load(Ordering::Relaxed)
     }
 
+    /// Stops protecting the size that the reserve file had when the store was opened, and returns
+    /// whether it was still protected.
+    pub fn allow_shrinking(&self) -> bool {
+        !self.may_shrink.swap(true, Ordering::Relaxed)
+    }
+
     /// Sizes the share for removals so that a batch of `bytes` fits, and returns whether the share
     /// has changed, in which case the caller must replenish the reserve.
     ///
@@ -27,6 +33,8 @@ impl DiskReserve {
     #[cfg(feature = "server")]
     pub fn resize_for_bulk_removal(&self, bytes: u64) -> bool {
         let mut state = self.state();
+        // After a restart, the space is in a file that may not have been opened yet.
+        let _ = self.open(&mut state, super::Missing::Leave);
         let before = self.bulk_removal_bytes();
         state.shares.bulk_removal = before;
         let unused = state.shares.room(SpaceClaim::Growth, state.held() + self.free());

@@ -110,6 +110,7 @@ impl Segments {
         if claim != SpaceClaim::Growth {
             return self.with_reserve(claim, growth, grow);
         }
+        self.reserve.allow_shrinking();
         let grown = match self.replenish_disk_reserve(growth) {
             Err(Error::DiskFull { .. }) => Err(Error::DiskFull { path: segment.path.clone() }),
             restored => restored.and_then(|()| grow()),
