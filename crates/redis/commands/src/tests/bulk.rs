@@ -34,6 +34,46 @@ fn removing_a_range_keeps_the_other_members_and_the_deadline() {
 }
 
 #[test]
+fn successive_bulk_removals_match_a_model() {
+    with_client(|client, _| {
+        // A few members are too long for a block, so standalone records interrupt the blocks.
+        let padding = |number: usize| "x".repeat(if number % 97 == 5 { 300 } else { 0 });
+        let mut model: Vec<String> =
+            (0..700).map(|it| format!("m{it:03}{}", padding(it))).collect();
+        run(client, "ZADD z", model.iter().map(|member| format!("0 {member}")));
+        for round in 0..10 {
+            let count = 100 - 10 * round;
+            let mut start = round * 131 % (model.len() - count);
+            let last = start + count - 1;
+            let command = match round % 5 {
+                0 => format!("ZREMRANGEBYRANK z {start} {last}"),
+                1 => format!("ZREMRANGEBYLEX z [{} [{}", model[start], model[last]),
+                2 => format!("ZREM z {}", model[start..=last].join(" ")),
+                3 => {
+                    start = 0;
+                    format!("ZPOPMIN z {count}")
+                }
+                _ => {
+                    start = model.len() - count;
+                    format!("ZPOPMAX z {count}")
+                }
+            };
+            run(client, &command, std::iter::empty());
+            model.drain(start..start + count);
+            if round % 3 == 1 {
+                client.queue().propose_now();
+            }
+            let members: String =
+                model.iter().map(|it| format!("${}\r\n{it}\r\n", it.len())).collect();
+            let expected = format!("*{}\r\n{members}", model.len());
+            // `ZRANGE` reads the members by score, and `ZUNION` reads them by name.
+            assert_eq!(client.run(&["ZRANGE", "z", "0", "-1"]), expected, "{command}");
+            assert_eq!(client.run(&["ZUNION", "1", "z"]), expected, "{command}");
+        }
+    });
+}
+
+#[test]
 fn sets_of_similar_size_are_merged() {
     with_client(|client, _| {
         let multiples = |step| (0..1800).step_by(step).map(|number| format!("member{number:06}"));

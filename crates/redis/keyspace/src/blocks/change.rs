@@ -42,7 +42,12 @@ enum RemainingWork {
     Nothing,
     /// The element must be written or removed as a record of its own.
     Single,
-    Merge,
+    /// The element was removed from its block together with `additional` others, and the block must
+    /// be merged if `fill` is low.
+    AfterRemoval {
+        additional: usize,
+        fill: FillLevel,
+    },
 }
 
 fn stage_records(state: &mut QueueState, edit: &BlockEdit) {
@@ -54,10 +59,24 @@ impl CommittedElements<'_> {
     pub fn stage(
         &self,
         state: &mut QueueState,
-        (id, key): (CollectionId, &[u8]),
+        element: (CollectionId, &[u8]),
         change: ElementUpdate<'_>,
         edit: &mut BlockEdit,
     ) -> Result<()> {
+        self.stage_run(state, element, change, &[], edit).map(drop)
+    }
+
+    /// Like [`stage`](Self::stage), but a removal also takes the leading elements of `following`
+    /// that are in the same block, so that the block is rewritten only once. `following` holds key
+    /// suffixes from the same part of the collection. Returns how many of them were removed.
+    pub fn stage_run(
+        &self,
+        state: &mut QueueState,
+        (id, key): (CollectionId, &[u8]),
+        change: ElementUpdate<'_>,
+        following: &[&[u8]],
+        edit: &mut BlockEdit,
+    ) -> Result<usize> {
         // Adding an element may split an existing block, even if the element itself is stored in a
         // separate record.
         let may_meet_block = match change {
@@ -73,9 +92,12 @@ impl CommittedElements<'_> {
                     if uncommitted.is_none() {
                         self.prefetch_replaced_record(record.key());
                     }
-                    change_block((record.key(), parse(record.value())?), key, change, edit)?
+                    let block = (record.key(), parse(record.value())?);
+                    change_block(block, key, change, following, edit)?
                 }
-                None => self.read_and_cache(state, id, |it| it.change(key, change, edit))?.0,
+                None => {
+                    self.read_and_cache(state, id, |it| it.change(key, change, following, edit))?.0
+                }
             };
             stage_records(state, edit);
         }
@@ -83,17 +105,20 @@ impl CommittedElements<'_> {
             RemainingWork::Nothing => {}
             // Merging is best-effort: an unreadable neighbouring block must not prevent the
             // removal.
-            RemainingWork::Merge => {
-                if self.read(state.changed_records(id), |it| it.merge(key, edit)).is_ok() {
+            RemainingWork::AfterRemoval { additional, fill } => {
+                if fill == FillLevel::Low
+                    && self.read(state.changed_records(id), |it| it.merge(key, edit)).is_ok()
+                {
                     stage_records(state, edit);
                 }
+                return Ok(additional);
             }
             RemainingWork::Single => {
                 self.prefetch_replaced_record(key);
                 state.stage_element(key, change.value());
             }
         }
-        Ok(())
+        Ok(0)
     }
 
     /// Prefetches the records that the store will compare with `key` when it applies a change, if
@@ -109,13 +134,15 @@ fn change_block(
     block: (&[u8], Block<'_>),
     key: &[u8],
     change: ElementUpdate<'_>,
+    following: &[&[u8]],
     edit: &mut BlockEdit,
 ) -> Result<RemainingWork> {
     edit.clear();
     let rest = match (change, change.item(key)) {
-        (ElementUpdate::Remove, _) => edit.remove(block, suffix(key)).map(|left| {
-            if left == FillLevel::Low { RemainingWork::Merge } else { RemainingWork::Nothing }
-        }),
+        (ElementUpdate::Remove, _) => {
+            let (additional, fill) = edit.remove(block, suffix(key), following);
+            Some(RemainingWork::AfterRemoval { additional, fill })
+        }
         (_, Some(item)) => edit.set(block, item).map(|()| RemainingWork::Nothing),
         (_, None) => edit.split_at_suffix(block, suffix(key)).map(|()| RemainingWork::Single),
     };
@@ -127,13 +154,14 @@ impl<'b> ElementBlockReader<'b> {
         &self,
         key: &[u8],
         change: ElementUpdate<'_>,
+        following: &[&[u8]],
         edit: &mut BlockEdit,
     ) -> Result<RemainingWork> {
         edit.clear();
         match (self.locate(key)?, change.item(key)) {
             (ElementLocation::Block(record), _) => {
                 return self.content_for_cache(&record, key, |own, bytes| {
-                    change_block((own, parse(bytes)?), key, change, edit)
+                    change_block((own, parse(bytes)?), key, change, following, edit)
                 });
             }
             (ElementLocation::Single(_), _) => return Ok(RemainingWork::Single),

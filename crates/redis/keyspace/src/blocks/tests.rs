@@ -8,7 +8,7 @@ use aryavarth::{Keyspace, KvStore, RangeEnd};
 use aryavarth_testkit::quick_or_full;
 use aryavarth_topology::{ELEMENTS, Slot};
 use aryavarth_types::blocks::{BlockEdit, InsertionOrder};
-use aryavarth_types::elements::{CollectionId, CollectionPart};
+use aryavarth_types::elements::{CollectionId, CollectionPart, part_prefix, suffix};
 use aryavarth_write_path::{
     BatchError, BatchNumber, Log, ProposalStatus, ProposedBatch, QueueId, WriteQueue,
 };
@@ -74,6 +74,23 @@ impl Subject {
         let mut state = self.queue.lock();
         committed.stage(&mut state, (self.id, &key), change, &mut self.editor).unwrap();
         self.model.extend(value.map(|value| (key, value)));
+    }
+
+    /// Removes the first of `keys` and the following ones that share its block. Returns the number
+    /// of removed elements.
+    fn remove_run(&mut self, keys: &[Vec<u8>]) -> usize {
+        let Some((first, rest)) = keys.split_first() else { return 0 };
+        self.check_cached_reads(first);
+        let following: Vec<&[u8]> = rest.iter().map(Vec::as_slice).map(suffix).collect();
+        let element = (self.id, first.as_slice());
+        let mut state = self.queue.lock();
+        let additional = CommittedElements::latest(&self.elements)
+            .stage_run(&mut state, element, ElementUpdate::Remove, &following, &mut self.editor)
+            .unwrap();
+        for key in &keys[..=additional] {
+            self.model.remove(key);
+        }
+        additional + 1
     }
 
     /// Reads at `key` in one of the ways that a write command can, which uses and fills the cache.
@@ -171,6 +188,17 @@ fn run(seed: u64) {
     };
     for step in 0..4000 {
         let change = |subject: &mut Subject, random: &mut Rng| {
+            if random.u8(..20) == 0 {
+                let from = key(random);
+                let later = subject.model.range::<Vec<u8>, _>(&from..).map(|it| it.0.clone());
+                let mut keys: Vec<Vec<u8>> = later.take(12).collect();
+                keys.retain(|it| it.starts_with(part_prefix(&from)) && random.u8(..4) > 0);
+                if random.u8(..4) == 0 {
+                    random.shuffle(&mut keys);
+                }
+                subject.remove_run(&keys);
+                return;
+            }
             let length = if random.u64(..40) < seed % 5 { 300 } else { random.usize(..70) };
             let is_set = random.u8(..10) < if step / 500 % 2 == 0 { 9 } else { 1 };
             subject.change(key(random), is_set.then(|| vec![step as u8; length]));
@@ -205,6 +233,22 @@ fn run(seed: u64) {
 #[test]
 fn blocks_behave_as_a_map_does() {
     (0..quick_or_full(3, 24)).for_each(run);
+}
+
+#[test]
+fn sorted_removals_edit_each_block_once() {
+    let mut subject = Subject::new();
+    for number in 0..200_u64 {
+        let key = subject.id.element_key(CollectionPart::Items, &number.to_be_bytes());
+        subject.change(key, Some(vec![0; 20]));
+    }
+    subject.commit();
+    let keys: Vec<Vec<u8>> = subject.model.keys().step_by(2).cloned().collect();
+    let mut removed = 0;
+    for _ in 0..subject.elements.len() {
+        removed += subject.remove_run(&keys[removed..]);
+    }
+    assert_eq!(removed, keys.len());
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Computes the records that replace a block when one of its elements changes.
+//! Computes the records that replace a block when its elements change.
 //!
 //! Inserting into a full block splits it. An element added at either end gets a block of its own,
 //! so that the blocks stay full when a collection is used as a queue. If the element is inserted in
@@ -24,9 +24,11 @@ use super::{MAX_BLOCK_ITEM_LENGTH, block, block_capacity_for, is_ordered_by_hash
 pub struct BlockEdit {
     records: WriteBatch,
     bytes: Vec<u8>,
+    /// The indexes of the elements that are being removed.
+    removed: Vec<usize>,
 }
 
-/// How full a block is after an element has been removed.
+/// How full a block is after elements have been removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FillLevel {
     Enough,
@@ -58,7 +60,7 @@ impl BlockEdit {
         let place = found.map_or_else(|at| at..at, |at| at..at + 1);
         item.arrival = found.map_or(item.arrival, |at| old.get(at).arrival);
         let capacity = block_capacity_for(key, item.value).max(old.encoded_length());
-        if old.splice(place.clone(), Some(&item), &mut self.bytes).is_some()
+        if old.splice(place.clone(), &item, &mut self.bytes).is_some()
             && self.bytes.len() <= capacity
         {
             self.records.push(key, block(&self.bytes));
@@ -85,18 +87,34 @@ impl BlockEdit {
         Some(())
     }
 
-    /// Removes an element from the block, if present.
-    pub fn remove(&mut self, (key, old): Keyed<'_>, suffix: &[u8]) -> Option<FillLevel> {
-        let Ok(at) = old.search(suffix) else { return Some(FillLevel::Enough) };
-        if old.element_count() == 1 {
-            self.records.remove(key);
-            return Some(FillLevel::Enough);
+    /// Removes the element with `suffix`, if present, and then the `following` elements for as long
+    /// as they are in this block and in ascending order. Returns how many of `following` were
+    /// removed, and how full the block is afterwards.
+    pub fn remove(
+        &mut self,
+        (key, old): Keyed<'_>,
+        suffix: &[u8],
+        following: &[&[u8]],
+    ) -> (usize, FillLevel) {
+        let Ok(first) = old.search(suffix) else { return (0, FillLevel::Enough) };
+        self.removed.clear();
+        self.removed.push(first);
+        for suffix in following {
+            match old.search(suffix) {
+                Ok(index) if self.removed.last() < Some(&index) => self.removed.push(index),
+                _ => break,
+            }
         }
-        old.splice(at..at + 1, None, &mut self.bytes)?;
+        let additional = self.removed.len() - 1;
+        if self.removed.len() == old.element_count() {
+            self.records.remove(key);
+            return (additional, FillLevel::Enough);
+        }
+        old.copy_without(&self.removed, &mut self.bytes);
         self.records.push(key, block(&self.bytes));
-        let low = block_capacity_for(key, old.get(at).value) / 4;
+        let low = block_capacity_for(key, old.get(first).value) / 4;
         let has_fallen = self.bytes.len() < low && old.encoded_length() >= low;
-        Some(if has_fallen { FillLevel::Low } else { FillLevel::Enough })
+        (additional, if has_fallen { FillLevel::Low } else { FillLevel::Enough })
     }
 
     /// Splits the block to make room for a standalone element with the suffix `standalone_suffix`.

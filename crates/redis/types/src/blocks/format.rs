@@ -238,31 +238,51 @@ impl<'b> Block<'b> {
         self.search(suffix).unwrap_or_else(|number| number)
     }
 
+    /// Writes a copy of the block without the elements at `indexes`, which must be strictly
+    /// ascending and leave at least one element.
+    pub(super) fn copy_without(&self, indexes: &[usize], into: &mut Vec<u8>) {
+        self.shape.write(self.element_count() - indexes.len(), into);
+        let mut next = 0;
+        for &index in indexes {
+            into.extend_from_slice(self.lengths[next..index].as_flattened());
+            next = index + 1;
+        }
+        into.extend_from_slice(self.lengths[next..].as_flattened());
+
+        let mut next = 0;
+        let mut rest = self.elements;
+        for &index in indexes {
+            let (kept, after) = rest.split_at(self.bytes_of(next..index));
+            into.extend_from_slice(kept);
+            next = index + 1;
+            rest = &after[self.bytes_of(index..next)..];
+        }
+        into.extend_from_slice(rest);
+    }
+
     /// Writes a copy of the block in which the elements at `numbers` are replaced by `item`.
     /// Returns `None` if the item does not fit the block's shared encoding.
     pub(super) fn splice(
         &self,
         numbers: Range<usize>,
-        item: Option<&BlockItem<'_>>,
+        item: &BlockItem<'_>,
         into: &mut Vec<u8>,
     ) -> Option<()> {
         let shape = self.shape;
-        let count = self.element_count() - numbers.len() + usize::from(item.is_some());
-        if let Some(item) = item {
-            let zeros =
-                item.suffix.get(shape.prefix.len()..)?.iter().rev().take_while(|byte| **byte == 0);
-            (common_prefix_length(shape.prefix, item.suffix) == shape.prefix.len()
-                && zeros.count() >= shape.zeros)
-                .then_some(())?;
-            (item.arrival.width() <= shape.width && count <= MAX_COUNT).then_some(())?;
-        }
+        let count = self.element_count() - numbers.len() + 1;
+        let zeros =
+            item.suffix.get(shape.prefix.len()..)?.iter().rev().take_while(|byte| **byte == 0);
+        (common_prefix_length(shape.prefix, item.suffix) == shape.prefix.len()
+            && zeros.count() >= shape.zeros)
+            .then_some(())?;
+        (item.arrival.width() <= shape.width && count <= MAX_COUNT).then_some(())?;
         shape.write(count, into);
         into.extend_from_slice(self.lengths[..numbers.start].as_flattened());
-        item.inspect(|item| shape.write_lengths(item, into));
+        shape.write_lengths(item, into);
         into.extend_from_slice(self.lengths[numbers.end..].as_flattened());
         let (before, rest) = self.elements.split_at(self.offset(numbers.start));
         into.extend_from_slice(before);
-        item.inspect(|item| shape.write_element(item, into));
+        shape.write_element(item, into);
         into.extend_from_slice(&rest[self.bytes_of(numbers)..]);
         Some(())
     }

@@ -73,7 +73,7 @@ proptest! {
         if let Some(block) = Block::parse(&bytes) {
             let mut edit = BlockEdit::default();
             edit.set((&key, block), BlockItem { suffix: &suffix, value: &[0; 200], arrival: InsertionOrder(1) });
-            edit.remove((&key, block), &suffix);
+            edit.remove((&key, block), &suffix, &[suffix.as_slice()]);
             edit.split_at_suffix((&key, block), &suffix);
             edit.merge((&key, block), (&key, block));
         }

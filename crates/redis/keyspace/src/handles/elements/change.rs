@@ -61,25 +61,53 @@ impl Elements<'_, '_, '_> {
         self.change(part, suffix, ElementUpdate::Remove)
     }
 
+    /// Removes existing elements. If `suffixes` is in ascending order, all elements that share a
+    /// block are removed in one edit.
+    pub(in crate::handles) fn remove_many(
+        &mut self,
+        part: CollectionPart,
+        mut suffixes: &[&[u8]],
+    ) -> CommandResult {
+        while let Some((first, following)) = suffixes.split_first() {
+            let additional = self.change_run(part, first, ElementUpdate::Remove, following)?;
+            suffixes = &following[additional..];
+        }
+        Ok(())
+    }
+
+    #[inline]
     pub(in crate::handles) fn change(
         &mut self,
         part: CollectionPart,
         suffix: &[u8],
         change: ElementUpdate<'_>,
     ) -> CommandResult {
+        self.change_run(part, suffix, change, &[]).map(drop)
+    }
+
+    /// Changes one element. A removal also takes the leading elements of `following` that are in
+    /// the same block, and returns their number.
+    fn change_run(
+        &mut self,
+        part: CollectionPart,
+        suffix: &[u8],
+        change: ElementUpdate<'_>,
+        following: &[&[u8]],
+    ) -> Result<usize, CommandError> {
         self.cx.work_budget().mark_not_restartable();
         let key = self.id.element_key(part, suffix);
         let stored = self.stored();
         let (state, edit) = self.cx.access.lock_queue_with_editor(self.cx.call.queue_id);
-        if let Err(error) = stored.stage(state, (self.id, &key), change, edit) {
-            return Err(self.unreadable(error));
-        }
+        let additional = match stored.stage_run(state, (self.id, &key), change, following, edit) {
+            Ok(additional) => additional,
+            Err(error) => return Err(self.unreadable(error)),
+        };
         let batch = state.newest_uncommitted_batch();
         if let Some(summary) = state.summary_mut(self.id) {
             match change {
                 ElementUpdate::Add(..) if part == self.parts.main => summary.count += 1,
                 ElementUpdate::Remove if part == self.parts.main => {
-                    summary.count = summary.count.saturating_sub(1)
+                    summary.count = summary.count.saturating_sub(1 + additional as u64)
                 }
                 _ => {}
             }
@@ -100,7 +128,7 @@ impl Elements<'_, '_, '_> {
         // The caller checked that the elements fit into the batch, but their rewritten blocks may
         // be larger.
         if self.cx.batch_limits().has_room(0, 0, 0) {
-            Ok(())
+            Ok(additional)
         } else {
             Err(self.abort_command(WRITE_TOO_LARGE))
         }

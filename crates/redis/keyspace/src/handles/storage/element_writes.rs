@@ -2,6 +2,7 @@
 //! batch as a whole before any of them is applied.
 
 use std::borrow::Cow;
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use aryavarth_types::blocks::InsertionOrder;
@@ -15,6 +16,9 @@ use crate::blocks::ElementUpdate;
 use crate::error::{CommandError, CommandResult};
 use crate::handles::batch_limits::ELEMENT_OVERHEAD;
 use crate::handles::elements::Elements;
+
+/// Maximum number of removals that are applied together, which bounds the list of their keys.
+const REMOVALS_PER_STEP: usize = 1024;
 
 /// Whether a write adds, replaces or removes an element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,7 +109,7 @@ impl<'w> ElementWrites<'w> {
     /// Sorts the writes into key order, so that those to the same block are consecutive.
     pub fn sort(&mut self) {
         self.writes.sort_unstable_by(|one, other| {
-            (one.part, &one.suffix).cmp(&(other.part, &other.suffix))
+            one.part.cmp(&other.part).then_with(|| compare_suffixes(&one.suffix, &other.suffix))
         });
     }
 
@@ -148,7 +152,18 @@ impl<'w> ElementWrites<'w> {
         }
         cx.work_budget().declare_bytes_to_copy(self.bytes)?;
         let mut elements = Elements::open::<C>(cx, id);
-        for ElementWrite { kind, part, suffix, value } in &self.writes {
+        // Consecutive removals from one part form a run, and any other write is a run of its own.
+        let runs = self.writes.chunk_by(|one, next| {
+            one.part == next.part && one.kind == WriteKind::Remove && next.kind == WriteKind::Remove
+        });
+        for run in runs {
+            let [ElementWrite { kind, part, suffix, value }] = run else {
+                for removals in run.chunks(REMOVALS_PER_STEP) {
+                    let suffixes: Vec<&[u8]> = removals.iter().map(|it| &*it.suffix).collect();
+                    elements.remove_many(run[0].part, &suffixes)?;
+                }
+                continue;
+            };
             let update = match kind {
                 WriteKind::Add(order) => ElementUpdate::Add(value, *order),
                 WriteKind::Replace { .. } => ElementUpdate::Replace(value),
@@ -157,5 +172,16 @@ impl<'w> ElementWrites<'w> {
             elements.change(*part, suffix, update)?;
         }
         Ok(())
+    }
+}
+
+/// Compares key suffixes bytewise. The leading hash or score usually decides the result, and is
+/// faster to compare as an integer.
+#[inline]
+fn compare_suffixes(one: &[u8], other: &[u8]) -> Ordering {
+    let leading = |suffix: &[u8]| suffix.first_chunk::<8>().copied().map(u64::from_be_bytes);
+    match (leading(one), leading(other)) {
+        (Some(left), Some(right)) if left != right => left.cmp(&right),
+        _ => one.cmp(other),
     }
 }
