@@ -97,6 +97,12 @@ impl ElementCursor {
         Ok(self.stretch.get(self.next - 1))
     }
 
+    /// Returns the element of the last step, or `None` before the first step and at the end.
+    #[inline]
+    pub fn current(&self) -> Option<BufferedElement<'_>> {
+        self.stretch.get(self.next.wrapping_sub(1))
+    }
+
     fn load(&mut self, elements: &mut Elements<'_, '_, '_>) -> Result<(), CommandError> {
         let ElementCursor { rest, stretch, wanted, .. } = self;
         match (stretch.get(self.next.wrapping_sub(1)), self.end) {

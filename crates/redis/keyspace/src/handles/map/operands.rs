@@ -66,11 +66,8 @@ enum Members {
 struct MergeCursor {
     root: CollectionRoot,
     cursor: ElementCursor,
-    /// The hash and score of a member that was read but sorts after all that have been searched
-    /// for.
-    ahead: Option<(u64, f64)>,
-    /// The name of the member in `ahead`.
-    ahead_name: Vec<u8>,
+    /// The name hash of the cursor's current member.
+    hash: u64,
 }
 
 impl MergeCursor {
@@ -81,30 +78,25 @@ impl MergeCursor {
         member: &[u8],
     ) -> Result<Option<f64>, CommandError> {
         let wanted = (u64::from_be_bytes(name_hash(member)), member);
-        if let Some((hash, score)) = self.ahead {
-            match (hash, self.ahead_name.as_slice()).cmp(&wanted) {
-                Ordering::Less => self.ahead = None,
-                Ordering::Equal => return Ok(Some(score)),
-                Ordering::Greater => return Ok(None),
-            }
-        }
         let mut elements = Elements::open_parts(cx, self.root.id, NAMES);
-        while let Some(element) = self.cursor.next_buffered(&mut elements)? {
-            let name = element.name();
-            let hash = u64::from_be_bytes(name_hash(name));
-            let order = (hash, name).cmp(&wanted);
-            if order.is_lt() {
-                continue;
+        loop {
+            if self.hash >= wanted.0
+                && let Some(element) = self.cursor.current()
+            {
+                match (self.hash, element.name()).cmp(&wanted) {
+                    Ordering::Less => {}
+                    Ordering::Equal => {
+                        let Some(score) = read_score(element.value()) else {
+                            return Err(MALFORMED);
+                        };
+                        return Ok(Some(score));
+                    }
+                    Ordering::Greater => return Ok(None),
+                }
             }
-            let Some(score) = read_score(element.value()) else { return Err(MALFORMED) };
-            if order.is_eq() {
-                return Ok(Some(score));
-            }
-            name.clone_into(&mut self.ahead_name);
-            self.ahead = Some((hash, score));
-            break;
+            let Some(next) = self.cursor.next_buffered(&mut elements)? else { return Ok(None) };
+            self.hash = u64::from_be_bytes(name_hash(next.name()));
         }
-        Ok(None)
     }
 }
 
@@ -138,7 +130,7 @@ impl SetOperands {
         let indexes = self.indexes_by_size();
         let Some((first, others)) = indexes.split_first() else { return Ok(()) };
         let smallest = std::mem::take(&mut self.0[*first]);
-        smallest.prepare_merges(cx, &mut self.0);
+        smallest.prepare_merges(cx, &mut self.0, most);
         let mut scores = vec![0.0; indexes.len()];
         smallest.each(cx, most, |cx, member, score| {
             scores[*first] = score;
@@ -184,7 +176,7 @@ impl SetOperands {
         // Probe the largest set first, because it is the most likely to contain the member and end
         // the search.
         others.sort_by_key(|other| Reverse(other.length));
-        first.prepare_merges(cx, others);
+        first.prepare_merges(cx, others, most);
         std::mem::take(first).each(cx, most, |cx, member, score| {
             for other in &mut *others {
                 other.load_if_searched_often(cx)?;
@@ -255,8 +247,8 @@ impl Operand {
     }
 
     /// Opens a merge cursor on each of `others` that is cheaper to read alongside this set than to
-    /// search by name.
-    fn prepare_merges(&self, cx: &mut Context<'_, '_>, others: &mut [Operand]) {
+    /// search by name. `most` is the same hint as in [`SetOperands::intersect`].
+    fn prepare_merges(&self, cx: &mut Context<'_, '_>, others: &mut [Operand], most: usize) {
         if !matches!(&self.members, Members::Large { root, .. } if !has_redis_order(root)) {
             return;
         }
@@ -267,13 +259,8 @@ impl Operand {
         });
         for other in similar.take(MAX_MERGED_SETS) {
             if let Members::Large { root, merge, .. } = &mut other.members {
-                let cursor = Elements::open_parts(cx, root.id, NAMES).full_scan_cursor();
-                *merge = Some(Box::new(MergeCursor {
-                    root: *root,
-                    cursor,
-                    ahead: None,
-                    ahead_name: Vec::new(),
-                }));
+                let cursor = member_cursor(cx, root, other.length, most);
+                *merge = Some(Box::new(MergeCursor { root: *root, cursor, hash: 0 }));
             }
         }
     }
@@ -347,9 +334,7 @@ impl Operand {
             Members::Large { root, .. } => {
                 let count = self.length.min(most);
                 cx.work_budget().declare_element_reads(count as u64)?;
-                let mut walk = Elements::open_parts(cx, root.id, NAMES)
-                    .full_scan_cursor()
-                    .with_size_hint(count);
+                let mut walk = member_cursor(cx, &root, self.length, most);
                 while let Some(element) =
                     walk.next_buffered(&mut Elements::open_parts(cx, root.id, NAMES))?
                 {
@@ -362,6 +347,17 @@ impl Operand {
         }
         cx.check_element_memory()
     }
+}
+
+/// Returns a cursor over a set of `length` members, of which the caller expects to need `most`.
+fn member_cursor(
+    cx: &mut Context<'_, '_>,
+    root: &CollectionRoot,
+    length: usize,
+    most: usize,
+) -> ElementCursor {
+    // Asking for one more member than there are detects the end without another search.
+    Elements::open_parts(cx, root.id, NAMES).full_scan_cursor().with_size_hint(most.min(length + 1))
 }
 
 /// Returns whether the members must be visited in the order of a listpack or intset, which differs
