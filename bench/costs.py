@@ -6,10 +6,10 @@ import sys
 
 from suite import tools
 from suite.connection import Failed
-from suite.costs import commands, heap, instructions, jobs
+from suite.costs import bulk, commands, heap, instructions, jobs
 from suite.workspace import Workspace, exit_on_signals
 
-PARTS = {"commands": commands, "jobs": jobs, "heap": heap, "instructions": instructions}
+PARTS = {"commands": commands, "bulk": bulk, "jobs": jobs, "heap": heap, "instructions": instructions}
 
 
 def measure(options):
