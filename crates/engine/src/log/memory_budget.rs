@@ -12,7 +12,11 @@
 //!
 //! Evicting records leaves holes in the heap that the allocator cannot return to the operating
 //! system. Small reductions of the budget are therefore absorbed by the page cache, while a large
-//! one empties the record cache.
+//! one empties the record cache, unless its records still fit.
+//!
+//! That exception matters while compaction compresses the log. Compression shortens the log, and
+//! replaces cached records with shorter copies, which leaves holes that a server measures as used
+//! memory. Both effects lower the cache's capacity, but its contents shrink at the same time.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
@@ -33,6 +37,9 @@ const SMALLEST_PART: u64 = 16;
 const ENOUGH_FOR_DIRECT_READS: u64 = 4 << 20;
 /// A record cache smaller than this many bytes is not worth emptying just to release its memory.
 const WORTH_RETURNING: u64 = 8 << 20;
+/// The record cache is emptied if its peak usage exceeds its capacity by this factor, even if its
+/// records fit. Otherwise a few scattered records could keep a large heap from being released.
+const MAX_PEAK_FACTOR: u64 = 2;
 
 /// The combined memory budget of the page cache and the record cache.
 #[derive(Debug)]
@@ -112,7 +119,8 @@ impl MemoryBudget {
     pub fn update_for_log_size(&self, log_bytes: u64) {
         let mut size = self.size.lock().unwrap_or_else(PoisonError::into_inner);
         let CacheSize { capacity, peak } = &mut *size;
-        *peak = self.cache.get().map_or(0, RecordCache::bytes).max(*peak);
+        let used = self.cache.get().map_or(0, RecordCache::bytes);
+        *peak = used.max(*peak);
         let budget = self.bytes();
         let largest = budget / 3 * 2;
         let wanted = cache_capacity(budget, log_bytes);
@@ -124,15 +132,19 @@ impl MemoryBudget {
             return;
         }
         let cache = self.cache.get_or_init(|| RecordCache::new(largest));
+        let should_release = wanted < *capacity && *peak > wanted.max(WORTH_RETURNING);
+        let can_keep_records = used <= wanted && *peak / MAX_PEAK_FACTOR <= wanted;
         // Rebuild a cache that was disabled, because its hash tables were sized for a different
         // budget.
         let was_off = std::mem::replace(capacity, wanted) == 0;
-        if was_off || wanted == 0 || *peak > wanted.max(WORTH_RETURNING) {
+        if was_off || wanted == 0 || (should_release && !can_keep_records) {
             cache.reset_with_capacity(largest.max(1));
             if std::mem::take(peak) > WORTH_RETURNING {
                 reclaim::wait_for_readers();
                 return_free_memory();
             }
+        } else if should_release {
+            return_free_memory();
         }
         cache.resize(wanted.max(1));
     }
@@ -172,6 +184,23 @@ mod tests {
             cache.bytes()
         };
         assert_eq!([after(25), after(23)], [full, 0]);
+    }
+
+    #[test]
+    fn records_that_fit_are_kept_down_to_half_of_the_peak() {
+        let budget = MemoryBudget::new(30 * MB);
+        budget.update_for_log_size(1000 * MB);
+        let cache = budget.cache().unwrap();
+        let key = |number| RecordCacheKey::new(SegmentId(number), 0);
+        (0..4000).for_each(|number| cache.insert(key(number), [0; 4000].into()));
+        budget.update_for_log_size(1000 * MB);
+        (100..4000).for_each(|number| _ = cache.remove(key(number)));
+        let after = |megabytes| {
+            budget.set(megabytes * MB);
+            budget.update_for_log_size(1000 * MB);
+            cache.records()
+        };
+        assert_eq!([after(15), after(9)], [100, 0]);
     }
 
     #[test]

@@ -242,6 +242,43 @@ fn auto_compresses_under_memory_pressure_and_only_the_never_option_undoes_it() {
 }
 
 #[test]
+fn hot_records_stay_cached_when_compression_lowers_the_cache_capacity() {
+    const HOT_KEYS: u64 = 1200;
+    let disk = SimDisk::new();
+    let options = options(&disk, Compression::Always).segment_size(4 << 20);
+    let store = KvStore::open_with("/store", options).unwrap();
+    // These values are too long to be compressed, so they keep the log larger than the budget.
+    for name in ["first", "second"] {
+        store.set(name, vec![1; 12 << 20]).unwrap();
+    }
+    let long_value = |number| value(number).repeat(27);
+    (0..HOT_KEYS).for_each(|number| store.set(key(number), long_value(number)).unwrap());
+    let count_disk_reads = || {
+        disk.evict_pages();
+        let before = disk.cold_reads();
+        for number in 0..HOT_KEYS {
+            assert_eq!(store.get(key(number)).unwrap(), Some(long_value(number)));
+        }
+        disk.cold_reads() - before
+    };
+    store.set_memory_budget(18 << 20);
+    assert!(count_disk_reads() > 0);
+    // This second pass caches any record that the first one found in the page cache.
+    count_disk_reads();
+    // A server sets the budget periodically, which also records the cache's peak usage.
+    store.set_memory_budget(18 << 20);
+    assert!(store.cache_bytes() > 8 << 20);
+
+    store.compact().unwrap();
+    // A server's budget falls because the allocator retains the uncompressed records' memory.
+    store.set_memory_budget(12 << 20);
+    assert_eq!(count_disk_reads(), 0);
+
+    store.set(key(0), "new").unwrap();
+    assert_eq!(store.get(key(0)).unwrap(), Some("new".into()));
+}
+
+#[test]
 fn the_background_compresses_segments_without_stale_data() {
     let options = options(&SimDisk::new(), Compression::Auto).memory_budget(100_000);
     let options = options.maintenance(Maintenance::Background).compaction_budget(u64::MAX);
