@@ -294,13 +294,13 @@ impl StoreContents {
 
     /// Copies a borrowed entry, converting its expiry time to wall-clock time.
     pub fn copy(&self, entry: EntryRef<'_>) -> Entry {
-        let time_of_day = |at| self.segments.clock.to_wall_time(at);
+        let wall_time = |at| self.segments.clock.to_wall_time(at);
         Entry {
             key: entry.key.to_vec(),
             value: entry.value.to_vec(),
             tag: entry.tag,
             version: entry.version,
-            expires_at: entry.expires_at.map(time_of_day),
+            expires_at: entry.expires_at.map(wall_time),
         }
     }
 

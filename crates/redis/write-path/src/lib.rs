@@ -88,7 +88,7 @@ pub use self::queues::{
     BatchId, QueueGuard, QueueId, QueueIds, QueueRouting, TouchedQueues, WriteQueues,
 };
 use self::replaced::ElementUndoLog;
-pub use self::waiters::{ReadyKey, WaitCondition, Waiter, Waiters, WakeReason};
+pub use self::waiters::{AwaitedData, ReadyKey, Waiter, Waiters, WakeReason};
 pub use self::watch::WatchFlag;
 use self::watch::Watches;
 

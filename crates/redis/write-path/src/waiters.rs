@@ -11,7 +11,7 @@
 //! Each write queue has its own waiters, protected by its lock, so a command that finds no data and
 //! then blocks cannot miss a write. Writes only have to check a table that is almost always empty.
 //!
-//! A wait list is grouped by what its commands [are waiting for](WaitCondition), so that a write
+//! A wait list is grouped by what its commands [are waiting for](AwaitedData), so that a write
 //! reruns only the commands that it can satisfy:
 //!
 //! ```text
@@ -39,7 +39,7 @@ pub struct WaitSequence(u64);
 
 /// What a blocked command needs from one of its keys.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum WaitCondition {
+pub enum AwaitedData {
     List,
     SortedSet,
     /// New entries in a stream, as with `XREAD`.
@@ -52,22 +52,22 @@ pub enum WaitCondition {
     Pending(Box<[u8]>),
 }
 
-impl WaitCondition {
+impl AwaitedData {
     /// Returns whether the blocked command should be retried, given that the key it waits for now
     /// holds a value of type `found`.
     fn is_met_by(&self, found: Option<ValueType>) -> bool {
         match self {
-            WaitCondition::List => found == Some(ValueType::List),
-            WaitCondition::SortedSet => found == Some(ValueType::SortedSet),
-            WaitCondition::Entries => found == Some(ValueType::Stream),
-            WaitCondition::Group(_) | WaitCondition::Pending(_) => true,
+            AwaitedData::List => found == Some(ValueType::List),
+            AwaitedData::SortedSet => found == Some(ValueType::SortedSet),
+            AwaitedData::Entries => found == Some(ValueType::Stream),
+            AwaitedData::Group(_) | AwaitedData::Pending(_) => true,
         }
     }
 
     /// Returns whether the command reads from a consumer group. If one such command finds nothing,
     /// neither will the others in its group.
     pub fn is_group_read(&self) -> bool {
-        matches!(self, WaitCondition::Group(_) | WaitCondition::Pending(_))
+        matches!(self, AwaitedData::Group(_) | AwaitedData::Pending(_))
     }
 }
 
@@ -88,7 +88,7 @@ pub struct Waiter {
     /// The request as the client sent it, if it differs from `request`.
     pub sent: Option<OwnedRequest>,
     pub keys: Vec<Box<[u8]>>,
-    pub awaited: WaitCondition,
+    pub awaited: AwaitedData,
     /// Monotonic timestamp at which the wait times out.
     pub until: Option<Duration>,
     /// Whether the command is rerun at the `until` deadline, instead of timing out without a
@@ -113,7 +113,7 @@ pub struct ReadyKey {
     pub keyspace: KeyspaceNumber,
     pub key: Box<[u8]>,
     /// The last command that was rerun, if the key's wait list has been partially served.
-    last: Option<(WaitCondition, WaitSequence)>,
+    last: Option<(AwaitedData, WaitSequence)>,
 }
 
 impl ReadyKey {
@@ -133,7 +133,7 @@ impl ReadyKey {
 #[derive(Default)]
 struct WaitList {
     /// The blocked commands, grouped by condition and ordered by arrival. Empty groups are removed.
-    waiters: BTreeMap<WaitCondition, BTreeMap<WaitSequence, Arc<Waiter>>>,
+    waiters: BTreeMap<AwaitedData, BTreeMap<WaitSequence, Arc<Waiter>>>,
     is_written: bool,
     /// The stream's expiry time, tracked only while a consumer group is blocked on it.
     expires_at: Option<UnixMillis>,
@@ -141,7 +141,7 @@ struct WaitList {
 
 impl WaitList {
     fn awaits_pending(&self) -> bool {
-        self.waiters.last_key_value().is_some_and(|(it, _)| matches!(it, WaitCondition::Pending(_)))
+        self.waiters.last_key_value().is_some_and(|(it, _)| matches!(it, AwaitedData::Pending(_)))
     }
 
     fn awaits_group(&self) -> bool {

@@ -168,7 +168,7 @@ impl Server {
 
     /// Returns the number of shutdown requests that were aborted.
     pub fn aborted_shutdown_count(&self) -> u64 {
-        self.primary.farewell.abort_count()
+        self.primary.shutdown_wait.abort_count()
     }
 
     pub fn handle_signal(self: &Arc<Server>, signal: Signal) {
@@ -380,7 +380,7 @@ impl Server {
             // only the reply, and must reach the same decision about whether the command can be
             // skipped.
             let kind = aryavarth_resp::ErrorKind::from_root_cause(&error.to_string());
-            self.replica.ledger.record_error(&self.config, kind);
+            self.replica.offset_tracker.record_error(&self.config, kind);
         }
     }
 
@@ -396,7 +396,7 @@ impl Server {
     ) -> std::result::Result<(), CommandError> {
         match (self.replica.is_read_only(), self.loading.is_replacing()) {
             (false, false) => Ok(()),
-            _ if sender.is_trusted() => self.replica.ledger.check_writable(),
+            _ if sender.is_trusted() => self.replica.offset_tracker.check_writable(),
             (true, _) => Err(READ_ONLY_REPLICA),
             (false, true) => Err(CommandError::text(
                 "READONLY The data is being replaced by a restore; nothing was written",

@@ -24,7 +24,7 @@ use crate::world::{BinaryDirs, redis_server_path, write_to_target_and_model};
 pub struct DifferentialRun {
     redis: TestDeployment,
     ours: TestDeployment,
-    ledger: FileTracker,
+    file_tracker: FileTracker,
     /// For each restarted server, the ways in which its data may differ from that of Redis. An
     /// entry is removed once the server and Redis serve the same data again.
     allowances: BTreeMap<String, AllowedStates>,
@@ -48,7 +48,7 @@ impl DifferentialRun {
         Ok(DifferentialRun {
             redis: TestDeployment::new(&root.join("redis"), redis.clone(), redis.clone())?,
             ours: TestDeployment::new(&root.join("ours"), ours.join("aryavarth-server"), redis)?,
-            ledger: FileTracker::default(),
+            file_tracker: FileTracker::default(),
             allowances: BTreeMap::new(),
             writes: Vec::new(),
             blocked: BTreeSet::new(),
@@ -115,7 +115,7 @@ impl DifferentialRun {
             self.redis.prepare(step)?;
             return refusal.check();
         }
-        self.ledger.untrack_overwritten_files();
+        self.file_tracker.untrack_overwritten_files();
         if let Action::Files(FileChange::Remove(path)) = &step.action
             && !self.redis.path(path).exists()
         {
@@ -126,7 +126,8 @@ impl DifferentialRun {
         match ours {
             Outcome::Done(_) if changes_nothing => {
                 if let Action::Files(FileChange::Copy(from, to)) = &step.action {
-                    self.ledger.record_identical_copy(&self.redis.path(from), &self.redis.path(to));
+                    self.file_tracker
+                        .record_identical_copy(&self.redis.path(from), &self.redis.path(to));
                 }
                 Ok(())
             }
@@ -150,29 +151,30 @@ impl DifferentialRun {
     /// Records how a step changed the data files, after both Redis and Aryavarth have executed it.
     fn record_action(&mut self, action: &Action) -> Result {
         let redis = &self.redis;
-        let ledger = &mut self.ledger;
+        let file_tracker = &mut self.file_tracker;
         match action {
             Action::Start(name, Program::Tested | Program::Redis, _) => {
                 self.allowances.insert(
                     name.clone(),
-                    ledger.allowed_states_at_startup(&redis.data_location(name)?),
+                    file_tracker.allowed_states_at_startup(&redis.data_location(name)?),
                 );
             }
             Action::Control(name, ControlAction::Fetch(path)) => {
-                ledger.record_snapshot_download(&redis.data_location(name)?, &redis.path(path));
+                file_tracker
+                    .record_snapshot_download(&redis.data_location(name)?, &redis.path(path));
             }
             Action::Control(_, ControlAction::Stop(_) | ControlAction::Kill) => {
-                ledger.record_stop()
+                file_tracker.record_stop()
             }
             Action::Files(FileChange::Copy(from, to)) => {
-                ledger.record_copy(&redis.path(from), &redis.path(to));
+                file_tracker.record_copy(&redis.path(from), &redis.path(to));
             }
             Action::Files(FileChange::Move(from, to)) => {
-                ledger.record_copy(&redis.path(from), &redis.path(to));
-                ledger.record_file_modified(&redis.path(from));
+                file_tracker.record_copy(&redis.path(from), &redis.path(to));
+                file_tracker.record_file_modified(&redis.path(from));
             }
             Action::Files(FileChange::Remove(path) | FileChange::Cut(path, _)) => {
-                ledger.record_file_modified(&redis.path(path));
+                file_tracker.record_file_modified(&redis.path(path));
             }
             _ => {}
         }
@@ -231,7 +233,7 @@ impl DifferentialRun {
         let allowance = self.allowances.remove(name).unwrap_or_default();
         let kept = allowance
             .extra_writes(&wanted, &found, |file| data(self.redis.load_rdb_in_redis(file)?))?;
-        self.ledger.record_observed_history(&self.redis.data_location(name)?, &found);
+        self.file_tracker.record_observed_history(&self.redis.data_location(name)?, &found);
         if !kept.is_empty() {
             self.allowances.insert(name.to_owned(), allowance);
         }

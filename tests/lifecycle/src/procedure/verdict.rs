@@ -265,24 +265,24 @@ mod tests {
     }
 
     /// Creates a tracker that has observed the writes 1, 2 and 3 being served from `place`.
-    fn ledger(place: &DataLocation) -> FileTracker {
-        let mut ledger = FileTracker::default();
-        ledger.record_observed_history(place, &History(vec![1, 2, 3]));
-        ledger
+    fn file_tracker(place: &DataLocation) -> FileTracker {
+        let mut file_tracker = FileTracker::default();
+        file_tracker.record_observed_history(place, &History(vec![1, 2, 3]));
+        file_tracker
     }
 
     /// Returns whether the server may start with the write history `ours` when Redis has the
     /// history `redis`. Every RDB file is assumed to contain only write 7.
     fn allows(
-        ledger: &mut FileTracker,
+        file_tracker: &mut FileTracker,
         place: &DataLocation,
         redis: &[usize],
         ours: &[usize],
     ) -> bool {
-        ledger.untrack_overwritten_files();
+        file_tracker.untrack_overwritten_files();
         let redis = History(redis.to_vec());
         let ours = History(ours.to_vec());
-        ledger
+        file_tracker
             .allowed_states_at_startup(place)
             .extra_writes(&redis, &ours, |_| Ok(History(vec![7])))
             .is_ok()
@@ -291,13 +291,18 @@ mod tests {
     #[test]
     fn only_all_own_writes_may_be_kept() {
         let own = place("a".as_ref(), "dump.rdb");
-        assert!(allows(&mut ledger(&own), &own, &[1], &[1, 2, 3]));
-        assert!(!allows(&mut ledger(&own), &own, &[1], &[1, 2]));
-        assert!(!allows(&mut ledger(&own), &own, &[1, 2, 3], &[1]));
-        assert!(!allows(&mut ledger(&own), &own, &[4], &[1, 2, 3]));
-        assert!(!allows(&mut ledger(&own), &place("a".as_ref(), "other.rdb"), &[], &[1, 2, 3]));
+        assert!(allows(&mut file_tracker(&own), &own, &[1], &[1, 2, 3]));
+        assert!(!allows(&mut file_tracker(&own), &own, &[1], &[1, 2]));
+        assert!(!allows(&mut file_tracker(&own), &own, &[1, 2, 3], &[1]));
+        assert!(!allows(&mut file_tracker(&own), &own, &[4], &[1, 2, 3]));
+        assert!(!allows(
+            &mut file_tracker(&own),
+            &place("a".as_ref(), "other.rdb"),
+            &[],
+            &[1, 2, 3]
+        ));
         let cache = DataLocation { keeps_nothing: true, ..own.clone() };
-        assert!(!allows(&mut ledger(&cache), &cache, &[], &[1, 2, 3]));
+        assert!(!allows(&mut file_tracker(&cache), &cache, &[], &[1, 2, 3]));
     }
 
     #[test]
@@ -305,11 +310,11 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let own = place(dir.path(), "dump.rdb");
         let with_backup = || {
-            let mut ledger = ledger(&own);
+            let mut file_tracker = file_tracker(&own);
             std::fs::write(own.rdb_file(), "backup").unwrap();
-            ledger.record_file_modified(&own.rdb_file());
-            ledger.record_observed_history(&own, &History(vec![1, 2, 3]));
-            ledger
+            file_tracker.record_file_modified(&own.rdb_file());
+            file_tracker.record_observed_history(&own, &History(vec![1, 2, 3]));
+            file_tracker
         };
         assert!(!allows(&mut with_backup(), &own, &[1], &[1, 2, 3]));
         let mut overwritten = with_backup();
@@ -328,28 +333,28 @@ mod tests {
         let own = place(dir.path(), "dump.rdb");
         let appending = DataLocation { append_only: vec![dir.path().join("aof")], ..own.clone() };
         std::fs::write(own.rdb_file(), "backup").unwrap();
-        let mut ledger = ledger(&own);
-        ledger.record_identical_copy("night".as_ref(), &own.rdb_file());
-        assert!(!allows(&mut ledger, &own, &[1], &[1, 2, 3]));
-        ledger.record_identical_copy("night".as_ref(), &own.rdb_file());
-        ledger.allowed_states_at_startup(&appending);
-        assert!(allows(&mut ledger, &own, &[1], &[1, 2, 3]));
-        ledger.record_copy("night".as_ref(), &own.rdb_file());
-        ledger.allowed_states_at_startup(&appending);
-        assert!(!allows(&mut ledger, &own, &[1], &[1, 2, 3]));
+        let mut file_tracker = file_tracker(&own);
+        file_tracker.record_identical_copy("night".as_ref(), &own.rdb_file());
+        assert!(!allows(&mut file_tracker, &own, &[1], &[1, 2, 3]));
+        file_tracker.record_identical_copy("night".as_ref(), &own.rdb_file());
+        file_tracker.allowed_states_at_startup(&appending);
+        assert!(allows(&mut file_tracker, &own, &[1], &[1, 2, 3]));
+        file_tracker.record_copy("night".as_ref(), &own.rdb_file());
+        file_tracker.allowed_states_at_startup(&appending);
+        assert!(!allows(&mut file_tracker, &own, &[1], &[1, 2, 3]));
     }
 
     #[test]
     fn a_removal_counts_unless_the_server_runs_or_was_copied() {
         let own = place("a".as_ref(), "dump.rdb");
-        let mut stopped = ledger(&own);
+        let mut stopped = file_tracker(&own);
         stopped.record_file_modified(&own.rdb_file());
         assert!(!allows(&mut stopped, &own, &[], &[1, 2, 3]));
-        let mut running = ledger(&own);
+        let mut running = file_tracker(&own);
         running.record_file_modified(&own.rdb_file());
         running.record_observed_history(&own, &History(vec![1, 2, 3]));
         assert!(allows(&mut running, &own, &[], &[1, 2, 3]));
-        let mut copied = ledger(&own);
+        let mut copied = file_tracker(&own);
         let copy = place("b".as_ref(), "dump.rdb");
         copied.record_file_modified(&own.rdb_file());
         copied.record_copy(&own.dir, &copy.dir);

@@ -364,9 +364,9 @@ impl Transaction {
         effect.location.map_or(Ok(None), |location| self.snapshot.entry_at(location))
     }
 
-    fn has_passed(&self, time_of_day: Option<UnixMillis>) -> bool {
+    fn has_passed(&self, wall_time: Option<UnixMillis>) -> bool {
         let contents = self.snapshot.contents();
-        contents.is_expired(time_of_day.map(|at| contents.segments.clock.to_expiry_time(at)))
+        contents.is_expired(wall_time.map(|at| contents.segments.clock.to_expiry_time(at)))
     }
 
     /// Adds `range` to the read set and returns an iterator over it. `stored` must yield the

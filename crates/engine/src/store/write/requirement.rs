@@ -93,7 +93,7 @@ impl Comparisons {
 }
 
 /// The reason why a batch's conditions do not currently allow it to be written.
-enum Obstacle {
+enum RequirementFailure {
     /// The condition at index `number` does not hold. `current` is the key's actual value.
     Unmet { number: usize, current: Option<CurrentValue> },
     /// These conditions involve long values, which must first be compared outside the lock.
@@ -117,7 +117,7 @@ impl LatestState<'_> {
         &self,
         requirements: Requirements<'_>,
         comparisons: &Comparisons,
-    ) -> Result<Option<Obstacle>> {
+    ) -> Result<Option<RequirementFailure>> {
         let mut numbers = Vec::new();
         for (number, requirement) in requirements.all.iter().enumerate() {
             let (keyspace, key) = requirements.key(number);
@@ -125,13 +125,13 @@ impl LatestState<'_> {
             match self.matches(current, requirement.expected(), comparisons.get(number))? {
                 ConditionResult::Met => {}
                 ConditionResult::Unmet if numbers.is_empty() => {
-                    return Ok(Some(Obstacle::Unmet { number, current }));
+                    return Ok(Some(RequirementFailure::Unmet { number, current }));
                 }
                 ConditionResult::Unmet => break,
                 ConditionResult::Unknown => numbers.push(number),
             }
         }
-        Ok((!numbers.is_empty()).then_some(Obstacle::Unknown { numbers }))
+        Ok((!numbers.is_empty()).then_some(RequirementFailure::Unknown { numbers }))
     }
 }
 
@@ -212,10 +212,10 @@ impl BatchWriter {
             };
             drop(appender);
             let unmet = match obstacle {
-                Obstacle::Unmet { number, current } => {
+                RequirementFailure::Unmet { number, current } => {
                     self.mismatch(requirements.key(number), current)?
                 }
-                Obstacle::Unknown { numbers } => {
+                RequirementFailure::Unknown { numbers } => {
                     // Compare all long values now, so that a single retry suffices. Retries are
                     // expensive, because each one looks up all keys while holding the lock.
                     for number in numbers {

@@ -5,8 +5,8 @@ use std::time::Duration;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, truncate_for_error};
 use aryavarth_keyspace::handles::stream::{DeliveredEntry, GroupReader, RequestedEntries};
+use aryavarth_keyspace::handles::waiting::AwaitedData;
 use aryavarth_keyspace::handles::waiting::NullReplyKind;
-use aryavarth_keyspace::handles::waiting::WaitCondition;
 use aryavarth_resp::{Args, Reply, ReplyItemBuffer};
 use aryavarth_types::stream::StreamId;
 
@@ -64,8 +64,8 @@ pub(super) fn xreadgroup(
         Some(timeout) => {
             cx.wait_for_keys(&request.keys, timeout, NullReplyKind::Array, reply)?;
             cx.set_group_wait_condition(match min_idle {
-                Some(0) => WaitCondition::Pending(group.into()),
-                _ => WaitCondition::Group(group.into()),
+                Some(0) => AwaitedData::Pending(group.into()),
+                _ => AwaitedData::Group(group.into()),
             });
             // A retry timer is needed only if the minimum idle time is greater than zero.
             // Otherwise, an entry can be claimed as soon as it becomes pending, and the write that

@@ -56,7 +56,7 @@ pub(super) use self::items::ItemRef;
 pub use self::items::ListItem;
 use self::pending::PendingChanges;
 pub(super) use self::view::MapView;
-use self::view::{Blocks, Source, expiry_time};
+use self::view::{Blocks, MapSource, expiry_time};
 use super::collections::{CollectionLookup, MALFORMED};
 use super::write::{DEL, Event};
 use crate::Context;
@@ -191,10 +191,10 @@ impl<'k, C: PackedCollection> CollectionMap<'k, C> {
     #[inline]
     pub fn view<'v, 'c, 's>(&'v self, cx: &'v mut Context<'c, 's>) -> MapView<'v, 'c, 's, C> {
         MapView::new(match &self.storage {
-            Storage::Packed(packed) => Source::Packed(packed.bytes(), expiry_time::<C>(cx)),
+            Storage::Packed(packed) => MapSource::Packed(packed.bytes(), expiry_time::<C>(cx)),
             Storage::Blocks(blocks, pending) => {
                 debug_assert!(pending.is_unchanged(), "a view cannot see buffered changes");
-                Source::Blocks(cx, blocks)
+                MapSource::Blocks(cx, blocks)
             }
         })
     }

@@ -6,7 +6,7 @@ const DATABASE: KeyspaceNumber = KeyspaceNumber::DEFAULT;
 const OTHER: KeyspaceNumber = KeyspaceNumber(1);
 
 /// Blocks a new client on `keys`, treating each byte as a separate key.
-fn join(waiters: &mut Waiters, keys: &str, awaited: WaitCondition) -> Arc<Waiter> {
+fn join(waiters: &mut Waiters, keys: &str, awaited: AwaitedData) -> Arc<Waiter> {
     let waiter = Arc::new(Waiter {
         arrival: waiters.next_sequence(),
         session: Box::new(()),
@@ -21,12 +21,12 @@ fn join(waiters: &mut Waiters, keys: &str, awaited: WaitCondition) -> Arc<Waiter
     waiter
 }
 
-fn group(name: &str) -> WaitCondition {
-    WaitCondition::Group(name.as_bytes().into())
+fn group(name: &str) -> AwaitedData {
+    AwaitedData::Group(name.as_bytes().into())
 }
 
-fn pending(name: &str) -> WaitCondition {
-    WaitCondition::Pending(name.as_bytes().into())
+fn pending(name: &str) -> AwaitedData {
+    AwaitedData::Pending(name.as_bytes().into())
 }
 
 /// Serves the next written key, and returns it with the sequence numbers of the commands that would
@@ -47,7 +47,7 @@ fn waiters_are_served_in_arrival_order_and_keys_in_write_order() {
     assert!(!waiters.has_ready_keys(), "no command waits");
     let list = Some(ValueType::List);
     let [one, two, three] =
-        ["ab", "b", "aa"].map(|keys| join(&mut waiters, keys, WaitCondition::List));
+        ["ab", "b", "aa"].map(|keys| join(&mut waiters, keys, AwaitedData::List));
     assert_eq!(waiters.key_count(), 2);
     for key in [b"b", b"a", b"b", b"c"] {
         waiters.mark_key_ready(DATABASE, key, WakeReason::Any);
@@ -68,7 +68,7 @@ fn waiters_are_served_in_arrival_order_and_keys_in_write_order() {
 #[test]
 fn group_readers_are_rerun_even_if_their_stream_is_replaced() {
     let mut waiters = Waiters::default();
-    let reader = join(&mut waiters, "s", WaitCondition::Entries);
+    let reader = join(&mut waiters, "s", AwaitedData::Entries);
     let member = join(&mut waiters, "s", group("g"));
     for (found, served) in [
         (None, vec![member.arrival]),
@@ -86,7 +86,7 @@ fn group_readers_are_rerun_even_if_their_stream_is_replaced() {
 #[test]
 fn changes_of_groups_concern_only_commands_that_take_pending_entries() {
     let mut waiters = Waiters::default();
-    join(&mut waiters, "s", WaitCondition::Entries);
+    join(&mut waiters, "s", AwaitedData::Entries);
     join(&mut waiters, "s", group("z"));
     waiters.mark_key_ready(DATABASE, b"s", WakeReason::Pending);
     assert!(!waiters.has_ready_keys());
@@ -123,7 +123,7 @@ fn a_consumer_that_finds_nothing_skips_the_rest_of_its_group() {
 fn an_interrupted_wait_list_resumes_before_other_commands() {
     let mut waiters = Waiters::default();
     let list = Some(ValueType::List);
-    let all = ["a", "a", "b"].map(|keys| join(&mut waiters, keys, WaitCondition::List));
+    let all = ["a", "a", "b"].map(|keys| join(&mut waiters, keys, AwaitedData::List));
     [b"a", b"b"].iter().for_each(|key| waiters.mark_key_ready(DATABASE, *key, WakeReason::Any));
     assert!(
         !waiters.has_unserved_waiters(DATABASE, Some(b"a")),
@@ -155,7 +155,7 @@ fn a_stream_that_expires_counts_as_written() {
     let set = |waiters: &mut Waiters, at: Option<u64>| {
         waiters.set_deadline(DATABASE, b"s", at.map(UnixMillis));
     };
-    let reader = join(&mut waiters, "s", WaitCondition::Entries);
+    let reader = join(&mut waiters, "s", AwaitedData::Entries);
     set(&mut waiters, Some(5));
     assert!(!waiters.mark_expired_keys(UnixMillis(9)), "`XREAD` waits for another stream");
     let member = join(&mut waiters, "s", group("g"));
@@ -177,7 +177,7 @@ fn a_stream_that_expires_counts_as_written() {
 #[test]
 fn waiters_move_along_with_their_database() {
     let mut waiters = Waiters::default();
-    let waiter = join(&mut waiters, "a", WaitCondition::List);
+    let waiter = join(&mut waiters, "a", AwaitedData::List);
     waiters.swap_keyspaces(DATABASE, OTHER);
     assert_eq!(waiters.pop_ready_key(), Some(ReadyKey::new(OTHER, b"a")));
     waiters.mark_key_ready(DATABASE, b"a", WakeReason::Any);
@@ -191,7 +191,7 @@ fn waiters_move_along_with_their_database() {
 #[test]
 fn keys_that_may_all_have_changed_are_served_in_their_order() {
     let mut waiters = Waiters::default();
-    join(&mut waiters, "hgfedcba", WaitCondition::List);
+    join(&mut waiters, "hgfedcba", AwaitedData::List);
     waiters.mark_all_keys_ready();
     let written = std::iter::from_fn(|| waiters.pop_ready_key());
     let keys: Vec<u8> = written.flat_map(|written| written.key.into_vec()).collect();

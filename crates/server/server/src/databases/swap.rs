@@ -35,7 +35,7 @@ pub(crate) fn swap_databases(server: &Arc<Server>, databases: [Database; 2]) -> 
     let command = cmd("SWAPDB").number_arg(databases[0].0.into()).number_arg(databases[1].0.into());
     // Treat the swap like a database flush, so that client-side caches are invalidated.
     server.data.with_all_keys_locked(|| {
-        server.replica.ledger.prepare_unlogged_change(&server.data)?;
+        server.replica.offset_tracker.prepare_unlogged_change(&server.data)?;
         server.checkpoints.record_unlogged_change();
         server.notifier.with_flush_invalidation(|| match server.replicated {
             Some(_) => swap_keys(&server.data, &server.primary, databases, &command),

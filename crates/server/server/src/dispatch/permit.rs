@@ -126,7 +126,7 @@ impl RequestExecutor<'_> {
     /// an empty request marks the start of each command or transaction.
     pub(super) fn handle_empty_request(&self, session: &Session) -> ConnectionAction {
         if session.request_origin() == RequestOrigin::Server {
-            self.server.replica.ledger.begin_next_command();
+            self.server.replica.offset_tracker.begin_next_command();
         }
         ConnectionAction::Next
     }

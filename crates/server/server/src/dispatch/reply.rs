@@ -61,7 +61,7 @@ impl RequestExecutor<'_> {
         {
             self.server
                 .replica
-                .ledger
+                .offset_tracker
                 .record_executed_command(self.access.lock_queue(ran.place.queue_id));
         }
         self.hold_reply(output, start, depends);

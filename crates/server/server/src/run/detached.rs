@@ -277,7 +277,7 @@ impl DetachedContext {
             }
         }
         if self.session.request_origin() == RequestOrigin::Server {
-            server.replica.ledger.record_commit(state);
+            server.replica.offset_tracker.record_commit(state);
         }
         Ok(Some(state.propose_with_annotations(batch, notes)))
     }

@@ -107,7 +107,7 @@ pub(crate) fn build(
     let replica = Arc::<Replica>::default();
     data.write_queues
         .observers()
-        .set_batch_marker_writer(Arc::clone(&replica.ledger) as Arc<dyn BatchMarkerWriter>);
+        .set_batch_marker_writer(Arc::clone(&replica.offset_tracker) as Arc<dyn BatchMarkerWriter>);
     let notifier = Notifier::new(&data, Arc::clone(&workers));
     notifier.set_events(config.snapshot().notify_keyspace_events);
     let host = DataHost {

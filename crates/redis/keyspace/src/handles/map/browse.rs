@@ -13,7 +13,7 @@ use aryavarth_types::sorted_set::SortedSet;
 use aryavarth_types::table::{InsertionOrderedMap, TextSpan};
 use aryavarth_types::types::ValueType;
 
-use super::view::{Source, expiry_time};
+use super::view::{MapSource, expiry_time};
 use super::{CollectionMap, MapView, Packed, Storage};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
@@ -86,18 +86,18 @@ impl<C: NamedCollection> MapView<'_, '_, '_, C> {
         show: impl Fn(&mut Reply<'_>, &[u8], &[u8]),
     ) -> CommandResult {
         match &mut self.source {
-            Source::Packed(bytes, now) => {
+            MapSource::Packed(bytes, now) => {
                 let length = C::packed_len(bytes, *now).ok_or(MALFORMED)?;
                 header(reply, length);
                 C::packed_for_each(bytes, *now, 0..length, |name, value| show(reply, name, value));
             }
-            Source::Blocks(cx, blocks) if blocks.root.compact.is_some() => {
+            MapSource::Blocks(cx, blocks) if blocks.root.compact.is_some() => {
                 cx.collections().with_ordered_elements::<C, _>(blocks.root, |all| {
                     header(reply, all.len());
                     all.iter().for_each(|(name, value)| show(reply, name, value));
                 })?;
             }
-            Source::Blocks(cx, blocks) => {
+            MapSource::Blocks(cx, blocks) => {
                 let mut elements = blocks.elements::<C>(cx);
                 // Read the expiring fields first, because the header needs their number.
                 let mut tail = reply.new_fragment();
@@ -123,11 +123,11 @@ impl<C: NamedCollection> MapView<'_, '_, '_, C> {
         request: PageRequest,
     ) -> Result<(Cow<'_, [u8]>, ScanPaging), CommandError> {
         let bytes = match &mut self.source {
-            Source::Packed(bytes, _) => Cow::Borrowed(*bytes),
-            Source::Blocks(cx, blocks) if blocks.root.compact.is_some() => {
+            MapSource::Packed(bytes, _) => Cow::Borrowed(*bytes),
+            MapSource::Blocks(cx, blocks) if blocks.root.compact.is_some() => {
                 Cow::Owned(Packed::<C>::load(cx, blocks)?.bytes)
             }
-            Source::Blocks(cx, blocks) => {
+            MapSource::Blocks(cx, blocks) => {
                 let page = blocks.elements::<C>(cx).scan_page(request)?;
                 let mut bytes = Vec::new();
                 C::gather(&mut page.into_iter()).ok_or(MALFORMED)?.encode(&mut bytes);
@@ -142,8 +142,8 @@ impl<C: NamedCollection> MapView<'_, '_, '_, C> {
     /// Returns `count` distinct elements chosen uniformly at random, or all if there are fewer.
     pub fn sample(&mut self, count: usize) -> Result<Sample, CommandError> {
         let (cx, blocks) = match &mut self.source {
-            Source::Packed(bytes, now) => return Sample::from_packed::<C>(bytes, *now, count),
-            Source::Blocks(cx, blocks) => (cx, blocks),
+            MapSource::Packed(bytes, now) => return Sample::from_packed::<C>(bytes, *now, count),
+            MapSource::Blocks(cx, blocks) => (cx, blocks),
         };
         let now = expiry_time::<C>(cx);
         if blocks.root.compact.is_some() && count >= blocks.len(&mut blocks.elements::<C>(cx))? {

@@ -18,7 +18,7 @@ use aryavarth_types::elements::{
 };
 use aryavarth_types::list::{self, Items, List, ListEnd};
 
-use super::view::{Blocks, Source};
+use super::view::{Blocks, MapSource};
 use super::{CollectionMap, MapView, Packed, Storage};
 use crate::Context;
 use crate::blocks::BufferedElement;
@@ -99,7 +99,7 @@ impl MapView<'_, '_, '_, List> {
             return Ok(());
         }
         match &mut self.source {
-            Source::Packed(bytes, _) => {
+            MapSource::Packed(bytes, _) => {
                 let mut values = Items::from_packed(bytes).range(ranks.clone()).iter_from(from);
                 for rank in ranks_from(ranks, from) {
                     let Some(value) = values.next() else { return Err(MALFORMED) };
@@ -108,7 +108,7 @@ impl MapView<'_, '_, '_, List> {
                     }
                 }
             }
-            Source::Blocks(cx, blocks) => {
+            MapSource::Blocks(cx, blocks) => {
                 let expected = expected.min(ranks.len());
                 cx.work_budget().declare_element_reads(expected as u64)?;
                 let mut elements = blocks.elements::<List>(cx);
@@ -139,7 +139,7 @@ impl MapView<'_, '_, '_, List> {
         let mut items = Vec::with_capacity(ranks.len().min(16));
         match &mut self.source {
             // An owning read moves a very long item out of the cursor instead of copying it again.
-            Source::Blocks(cx, blocks) if !ranks.is_empty() => {
+            MapSource::Blocks(cx, blocks) if !ranks.is_empty() => {
                 cx.work_budget().declare_element_reads(ranks.len() as u64)?;
                 let mut elements = blocks.elements::<List>(cx);
                 let cursor = blocks.cursor(&mut elements, CollectionPart::Items, &ranks, from)?;
@@ -504,7 +504,7 @@ impl Blocks {
         ranks: Range<usize>,
         from: ListEnd,
     ) -> Result<Vec<ListItem>, CommandError> {
-        MapView::<List>::new(Source::Blocks(cx, self)).copy_range(ranks, from)
+        MapView::<List>::new(MapSource::Blocks(cx, self)).copy_range(ranks, from)
     }
 
     /// Removes the items in two ranges of ranks, one at each end of the list. Returns `false`

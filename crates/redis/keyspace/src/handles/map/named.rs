@@ -7,7 +7,7 @@ use aryavarth_types::hash::{Fields, Hash};
 use aryavarth_types::map::NamedCollection;
 
 use super::pending::{ElementKey, PendingChanges, WriteOutcome};
-use super::view::{Source, expiry_time};
+use super::view::{MapSource, expiry_time};
 use super::{CollectionMap, MapView, Packed, Storage};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
@@ -63,9 +63,9 @@ impl<C: NamedCollection> MapView<'_, '_, '_, C> {
         mut take: impl FnMut(C::Value<'_>) -> R,
     ) -> Result<Option<R>, CommandError> {
         match &mut self.source {
-            Source::Packed(bytes, now) => Ok(C::packed_get(bytes, name, *now).map(take)),
-            Source::Blocks(..) if name.len() > MAX_ELEMENT_NAME_LENGTH => Ok(None),
-            Source::Blocks(cx, blocks) => {
+            MapSource::Packed(bytes, now) => Ok(C::packed_get(bytes, name, *now).map(take)),
+            MapSource::Blocks(..) if name.len() > MAX_ELEMENT_NAME_LENGTH => Ok(None),
+            MapSource::Blocks(cx, blocks) => {
                 let now = expiry_time::<C>(cx);
                 let key = ElementKey::new(blocks, name);
                 let found = key.read(&mut blocks.elements::<C>(cx), |bytes, deadline| {
@@ -84,14 +84,14 @@ impl<C: NamedCollection> MapView<'_, '_, '_, C> {
         mut visit: impl FnMut(Option<C::Value<'_>>),
     ) -> CommandResult {
         match &mut self.source {
-            Source::Packed(bytes, now) if names.len() <= MAX_LINEAR_SEARCHES => {
+            MapSource::Packed(bytes, now) if names.len() <= MAX_LINEAR_SEARCHES => {
                 names.for_each(|name| visit(C::packed_get(bytes, name, *now)));
             }
-            Source::Packed(bytes, now) => {
+            MapSource::Packed(bytes, now) => {
                 let mut table = C::decode_table(bytes, *now).ok_or(MALFORMED)?;
                 names.for_each(|name| visit(C::table_get(&mut table, name)));
             }
-            Source::Blocks(cx, blocks) => {
+            MapSource::Blocks(cx, blocks) => {
                 // Keep the loaded elements, so that repeating a name does not repeat its read.
                 let mut loaded = PendingChanges::default();
                 for name in names {

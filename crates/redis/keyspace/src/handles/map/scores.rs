@@ -10,7 +10,7 @@ use aryavarth_types::packing::is_same_name;
 use aryavarth_types::sorted_set::interval::{Bound, Interval};
 use aryavarth_types::sorted_set::{self, Entries, SortedSet};
 
-use super::view::{Blocks, Source};
+use super::view::{Blocks, MapSource};
 use super::{CollectionMap, MapView, Packed, Storage};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
@@ -30,12 +30,12 @@ impl MapView<'_, '_, '_, SortedSet> {
     /// Returns the rank and the score of `member`, if it exists.
     pub fn rank(&mut self, member: &[u8]) -> Result<Option<(usize, f64)>, CommandError> {
         match &mut self.source {
-            Source::Packed(bytes, _) => {
+            MapSource::Packed(bytes, _) => {
                 Ok(Entries::from_packed(bytes).enumerate().find_map(|(rank, (other, score))| {
                     is_same_name(other, member).then_some((rank, score))
                 }))
             }
-            Source::Blocks(cx, blocks) => {
+            MapSource::Blocks(cx, blocks) => {
                 let Some(score) = view_of(cx, blocks).get(member, |score| score)? else {
                     return Ok(None);
                 };
@@ -53,10 +53,10 @@ impl MapView<'_, '_, '_, SortedSet> {
         interval: &Interval<f64>,
     ) -> Result<Range<usize>, CommandError> {
         match &mut self.source {
-            Source::Packed(bytes, _) => {
+            MapSource::Packed(bytes, _) => {
                 Ok(Entries::from_packed(bytes).ranks_within(interval, |(_, score)| score))
             }
-            Source::Blocks(cx, blocks) => ranks_of_suffixes(
+            MapSource::Blocks(cx, blocks) => ranks_of_suffixes(
                 &mut blocks.elements::<SortedSet>(cx),
                 blocks,
                 score_suffixes(*interval),
@@ -71,10 +71,10 @@ impl MapView<'_, '_, '_, SortedSet> {
         interval: &Interval<&[u8]>,
     ) -> Result<Range<usize>, CommandError> {
         match &mut self.source {
-            Source::Packed(bytes, _) => {
+            MapSource::Packed(bytes, _) => {
                 Ok(Entries::from_packed(bytes).ranks_within(interval, |(name, _)| name))
             }
-            Source::Blocks(cx, blocks) => {
+            MapSource::Blocks(cx, blocks) => {
                 let mut elements = blocks.elements::<SortedSet>(cx);
                 let first = elements.boundary_element(CollectionPart::Scores, ListEnd::Left)?;
                 let Some(first) = first else { return Ok(0..0) };
@@ -99,7 +99,7 @@ impl MapView<'_, '_, '_, SortedSet> {
             return Ok(());
         }
         match &mut self.source {
-            Source::Packed(bytes, _) => {
+            MapSource::Packed(bytes, _) => {
                 let mut entries = Entries::from_packed(bytes).skip(ranks.start);
                 // The packed format can only be read forwards.
                 let is_reversed = from == ListEnd::Right && ranks.len() > 1;
@@ -111,7 +111,7 @@ impl MapView<'_, '_, '_, SortedSet> {
                 }
                 stack.into_iter().rev().for_each(|(member, score)| visit(member, score));
             }
-            Source::Blocks(cx, blocks) => {
+            MapSource::Blocks(cx, blocks) => {
                 cx.work_budget().declare_element_reads(ranks.len() as u64)?;
                 let mut elements = blocks.elements::<SortedSet>(cx);
                 let cursor = blocks.cursor(&mut elements, CollectionPart::Scores, &ranks, from)?;
@@ -135,13 +135,13 @@ impl MapView<'_, '_, '_, SortedSet> {
         mut visit: impl FnMut(&[u8], f64) -> ControlFlow<()>,
     ) -> CommandResult {
         match &mut self.source {
-            Source::Packed(bytes, _) => {
+            MapSource::Packed(bytes, _) => {
                 _ = Entries::from_packed(bytes)
                     .skip_while(|(_, score)| interval.starts_after(score))
                     .take_while(|(_, score)| !interval.ends_before(score))
                     .try_for_each(|(member, score)| visit(member, score));
             }
-            Source::Blocks(cx, blocks) => {
+            MapSource::Blocks(cx, blocks) => {
                 let Some((start, end)) = score_suffixes(*interval) else { return Ok(()) };
                 let start = start.unwrap_or_default();
                 let end = end.as_ref().map(<[u8; 8]>::as_slice);
@@ -218,7 +218,7 @@ fn view_of<'v, 'c, 's>(
     cx: &'v mut Context<'c, 's>,
     blocks: &'v Blocks,
 ) -> MapView<'v, 'c, 's, SortedSet> {
-    MapView::new(Source::Blocks(cx, blocks))
+    MapView::new(MapSource::Blocks(cx, blocks))
 }
 
 /// Packs the members outside of `removed`, if storing them as a new value is cheaper than removing

@@ -18,11 +18,11 @@ use crate::handles::elements::{CollectionRoot, ElementCursor, Elements};
 
 /// A read-only view of a collection of type `C`. Expired hash fields are invisible.
 pub(in crate::handles) struct MapView<'v, 'c, 's, C> {
-    pub(super) source: Source<'v, 'c, 's>,
+    pub(super) source: MapSource<'v, 'c, 's>,
     collection: PhantomData<C>,
 }
 
-pub(super) enum Source<'v, 'c, 's> {
+pub(super) enum MapSource<'v, 'c, 's> {
     /// The encoded collection, and the time against which field deadlines are checked.
     Packed(&'v [u8], UnixMillis),
     Blocks(&'v mut Context<'c, 's>, &'v Blocks),
@@ -37,7 +37,7 @@ pub(super) fn expiry_time<C: Collection>(cx: &Context<'_, '_>) -> UnixMillis {
 
 impl<'v, 'c, 's, C: PackedCollection> MapView<'v, 'c, 's, C> {
     #[inline]
-    pub(super) fn new(source: Source<'v, 'c, 's>) -> Self {
+    pub(super) fn new(source: MapSource<'v, 'c, 's>) -> Self {
         MapView { source, collection: PhantomData }
     }
 
@@ -54,13 +54,13 @@ impl<'v, 'c, 's, C: PackedCollection> MapView<'v, 'c, 's, C> {
         let now = expiry_time::<C>(cx);
         // The error is boxed because the result is moved through several layers of the store.
         let found = cx.collections().find_collection(key, C::TYPE, |entry| {
-            read(&mut MapView::new(Source::Packed(entry.value, now))).map_err(Box::new)
+            read(&mut MapView::new(MapSource::Packed(entry.value, now))).map_err(Box::new)
         })?;
         match found {
             CollectionLookup::Missing => Ok(None),
             CollectionLookup::Small(result) => result.map(Some).map_err(|error| *error),
             CollectionLookup::Large(root) => {
-                read(&mut MapView::new(Source::Blocks(cx, &Blocks::new(root)))).map(Some)
+                read(&mut MapView::new(MapSource::Blocks(cx, &Blocks::new(root)))).map(Some)
             }
         }
     }
@@ -74,7 +74,7 @@ impl<'v, 'c, 's, C: PackedCollection> MapView<'v, 'c, 's, C> {
     ) -> Result<R, CommandError> {
         match Self::read_existing(cx, key, &mut read)? {
             Some(result) => Ok(result),
-            None => read(&mut MapView::new(Source::Packed(C::EMPTY, UnixMillis(0)))),
+            None => read(&mut MapView::new(MapSource::Packed(C::EMPTY, UnixMillis(0)))),
         }
     }
 
@@ -89,14 +89,14 @@ impl<'v, 'c, 's, C: PackedCollection> MapView<'v, 'c, 's, C> {
         let found = cx.with_memory_meter(|cx, memory| {
             cx.collections().find_collection(key, C::TYPE, |entry| {
                 let fits = memory.reserve(entry.value.len());
-                fits.then(|| read(&mut MapView::new(Source::Packed(entry.value, now))))
+                fits.then(|| read(&mut MapView::new(MapSource::Packed(entry.value, now))))
             })
         })?;
         let result = match found {
-            CollectionLookup::Missing => read(&mut MapView::new(Source::Packed(C::EMPTY, now)))?,
+            CollectionLookup::Missing => read(&mut MapView::new(MapSource::Packed(C::EMPTY, now)))?,
             CollectionLookup::Small(result) => result.ok_or(NO_MEMORY)??,
             CollectionLookup::Large(root) => {
-                read(&mut MapView::new(Source::Blocks(cx, &Blocks::new(root))))?
+                read(&mut MapView::new(MapSource::Blocks(cx, &Blocks::new(root))))?
             }
         };
         cx.check_memory().map(|()| result)
@@ -122,8 +122,8 @@ impl<'v, 'c, 's, C: PackedCollection> MapView<'v, 'c, 's, C> {
     #[inline]
     pub fn len(&mut self) -> Result<usize, CommandError> {
         match &mut self.source {
-            Source::Packed(bytes, now) => C::packed_len(bytes, *now).ok_or(MALFORMED),
-            Source::Blocks(cx, blocks) => blocks.len(&mut blocks.elements::<C>(cx)),
+            MapSource::Packed(bytes, now) => C::packed_len(bytes, *now).ok_or(MALFORMED),
+            MapSource::Blocks(cx, blocks) => blocks.len(&mut blocks.elements::<C>(cx)),
         }
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use aryavarth_acl::spec::{CommandProperties, CommandSpec};
 use aryavarth_resp::OwnedRequest;
-use aryavarth_write_path::{WaitCondition, WakeReason};
+use aryavarth_write_path::{AwaitedData, WakeReason};
 
 /// The keys and conditions that a blocked command is waiting for.
 pub struct AwaitedKeys {
@@ -15,7 +15,7 @@ pub struct AwaitedKeys {
     pub runs_again: bool,
     /// The request to run when the client is unblocked, if it differs from the original one.
     pub request: Option<OwnedRequest>,
-    pub awaited: WaitCondition,
+    pub awaited: AwaitedData,
 }
 
 /// Returns the category of a command's writes, which determines the blocked clients that they could

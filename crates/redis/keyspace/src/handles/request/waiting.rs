@@ -19,7 +19,7 @@ use aryavarth_base::clock;
 use aryavarth_resp::{OwnedRequest, Reply};
 use aryavarth_types::float::Float;
 use aryavarth_types::integer;
-pub use aryavarth_write_path::WaitCondition;
+pub use aryavarth_write_path::AwaitedData;
 
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
@@ -79,13 +79,13 @@ pub enum NullReplyKind {
 }
 
 /// Returns the kind of data that a blocking command waits for. Consumer group reads override this.
-fn awaited_by(spec: &CommandSpec) -> WaitCondition {
+fn awaited_by(spec: &CommandSpec) -> AwaitedData {
     if spec.categories.contains(Categories::LIST) {
-        WaitCondition::List
+        AwaitedData::List
     } else if spec.categories.contains(Categories::SORTEDSET) {
-        WaitCondition::SortedSet
+        AwaitedData::SortedSet
     } else {
-        WaitCondition::Entries
+        AwaitedData::Entries
     }
 }
 
@@ -115,7 +115,7 @@ impl Context<'_, '_> {
 
     /// Restricts a blocked command's wakeups to stream changes that affect a consumer group. Call
     /// this after [`wait_for_keys`](Context::wait_for_keys).
-    pub fn set_group_wait_condition(&mut self, awaited: WaitCondition) {
+    pub fn set_group_wait_condition(&mut self, awaited: AwaitedData) {
         if let Some(DeferredWork::Keys(keys)) = &mut self.call.deferred {
             keys.awaited = awaited;
         }

@@ -164,8 +164,10 @@ fn led_term(replicated: Option<&ReplicatedServerState>) -> Option<Term> {
 /// Takes a snapshot and returns it with its position in the replication feed.
 fn begin(server: &Server, client: &Client) -> io::Result<(Dump, ReplicationPosition)> {
     let (dump, position) = Dump::begin(server, server.data.queue_ids(), || {
-        let position =
-            server.primary.feed.begin_full_sync(client.id(), server.replica.ledger.position());
+        let position = server
+            .primary
+            .feed
+            .begin_full_sync(client.id(), server.replica.offset_tracker.position());
         server.notifier.refresh_write_observer();
         position
     })?;

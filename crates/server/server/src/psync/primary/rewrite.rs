@@ -194,7 +194,7 @@ fn rewrite_with_feed(server: &Server) -> io::Result<(IncrementalAof, u64)> {
     check_format(server)?;
     let (renewal, later) = files.begin_rewrite()?;
     let (dump, ()) = Dump::begin(server, server.data.queue_ids(), || {
-        server.primary.feed.start_capture(server.replica.ledger.position());
+        server.primary.feed.start_capture(server.replica.offset_tracker.position());
         server.notifier.refresh_write_observer();
     })?;
     let later = RefCell::new(later);

@@ -81,7 +81,7 @@ fn inherit_by(
     server.primary.feed.continue_as_primary(position, resumption);
     server.notifier.refresh_write_observer();
     let keys = server.data.may_have_expiring_keys().then(|| server.data.snapshot().ok()).flatten();
-    server.primary.succession.searches.fetch_add(usize::from(keys.is_some()), Ordering::AcqRel);
+    server.primary.role_change.searches.fetch_add(usize::from(keys.is_some()), Ordering::AcqRel);
     PendingPromotion { keys }
 }
 
@@ -130,7 +130,7 @@ fn find_expired(server: &Server, before: &Snapshot) {
             }
         }
     }
-    server.primary.succession.searches.fetch_sub(1, Ordering::AcqRel);
+    server.primary.role_change.searches.fetch_sub(1, Ordering::AcqRel);
 }
 
 /// Stops the expiry clock and returns the final position of a primary whose clients can no longer
@@ -139,7 +139,7 @@ pub(crate) fn freeze_final_position(server: &Server) -> Option<ReplicationPositi
     let Server { data, notifier, primary, .. } = server;
     if server.cluster.is_some()
         || !primary.feed.is_enabled()
-        || primary.succession.is_scanning_for_expired_keys()
+        || primary.role_change.is_scanning_for_expired_keys()
     {
         return None;
     }

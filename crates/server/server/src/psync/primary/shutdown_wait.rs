@@ -68,7 +68,7 @@ pub(crate) fn must_wait_for_replicas(server: &Server) -> bool {
 /// Fails if `SHUTDOWN ABORT` cancels the wait.
 pub(crate) fn wait_for_replicas(server: &Server) -> Result<ShutdownPauseToken, CommandError> {
     let timeout = server.config.snapshot().shutdown_timeout.duration();
-    let mut progress = server.primary.farewell.0.lock();
+    let mut progress = server.primary.shutdown_wait.0.lock();
     let deadline = *progress.deadline.get_or_insert(clock::monotonic_now() + timeout);
     let paused = ShutdownPauseToken { deadline, number: progress.aborted };
     server.clients.pause_state().begin_shutdown_pause();
@@ -87,7 +87,7 @@ pub(crate) fn wait_for_replicas(server: &Server) -> Result<ShutdownPauseToken, C
 /// Cancels the shutdown wait and lets clients write again. Returns whether there was a wait to
 /// cancel.
 pub(crate) fn abort(server: &Server) -> bool {
-    let mut progress = server.primary.farewell.0.lock();
+    let mut progress = server.primary.shutdown_wait.0.lock();
     if progress.is_concluded || progress.deadline.take().is_none() {
         return false;
     }
@@ -104,7 +104,7 @@ impl ShutdownPauseToken {
     /// # Errors
     /// Fails if `SHUTDOWN ABORT` has already cancelled the shutdown.
     pub fn close_feed(self, server: &Server) -> Result<(), CommandError> {
-        let mut progress = server.primary.farewell.0.lock();
+        let mut progress = server.primary.shutdown_wait.0.lock();
         if progress.aborted != self.number {
             return Err(ABORTED);
         }
@@ -141,7 +141,7 @@ impl ShutdownPauseToken {
     /// Blocks until `is_done` returns `true`, the deadline passes, or a client sends
     /// `SHUTDOWN NOW`.
     fn until(&self, server: &Server, is_done: impl Fn() -> bool) -> Result<(), CommandError> {
-        while server.primary.farewell.abort_count() == self.number {
+        while server.primary.shutdown_wait.abort_count() == self.number {
             if is_done()
                 || clock::monotonic_now() >= self.deadline
                 || server.data.shutdown_signal().wait_timeout(POLL_INTERVAL)

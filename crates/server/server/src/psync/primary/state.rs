@@ -20,8 +20,8 @@ pub(crate) struct Primary {
     pub transfers: Arc<()>,
     pub syncs: ResyncCounters,
     pub rewrites: AofRewriteState,
-    pub succession: RoleChangeState,
-    pub farewell: ShutdownWait,
+    pub role_change: RoleChangeState,
+    pub shutdown_wait: ShutdownWait,
 }
 
 /// Counters of replica synchronization requests, as reported by `INFO`.
@@ -50,8 +50,8 @@ impl Primary {
             transfers: Arc::default(),
             syncs: ResyncCounters::default(),
             rewrites: AofRewriteState::default(),
-            succession: RoleChangeState::default(),
-            farewell: ShutdownWait::default(),
+            role_change: RoleChangeState::default(),
+            shutdown_wait: ShutdownWait::default(),
         }
     }
 }

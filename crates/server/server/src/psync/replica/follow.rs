@@ -181,9 +181,9 @@ impl<'r> MasterReplicator<'r> {
         loop {
             let outcome = self.connect();
             self.master.set_link_state(LinkState::Broken);
-            if let Some(ledger) = self.round.offset_tracker() {
-                ledger.clear_pending_positions();
-                ledger.persist_position(&self.round.server.data);
+            if let Some(offset_tracker) = self.round.offset_tracker() {
+                offset_tracker.clear_pending_positions();
+                offset_tracker.persist_position(&self.round.server.data);
             }
             match outcome {
                 _ if self.master.end.is_stop_requested() => return Ok(()),
@@ -278,8 +278,8 @@ impl<'r> MasterReplicator<'r> {
         let (database, IndexFlushDetector { has_search }) =
             snapshot::stage_snapshot(server, &staging, &master.address(), (input, length))?;
         let position = ReplicationPosition { database, has_search, ..position };
-        if let Some(ledger) = self.round.offset_tracker() {
-            ledger.set_pending_snapshot_position(&server.data, position.clone());
+        if let Some(offset_tracker) = self.round.offset_tracker() {
+            offset_tracker.set_pending_snapshot_position(&server.data, position.clone());
         }
         // Ignore errors from sending heartbeats, so that the snapshot still replaces the dataset if
         // the master has disconnected.
@@ -315,8 +315,8 @@ impl<'r> MasterReplicator<'r> {
     /// replicas.
     fn begin_at(&self, position: &ReplicationPosition) {
         let server = self.round.server;
-        if let Some(ledger) = self.round.offset_tracker() {
-            ledger.start_tracking(&server.data, position.clone());
+        if let Some(offset_tracker) = self.round.offset_tracker() {
+            offset_tracker.start_tracking(&server.data, position.clone());
             server.primary.feed.begin_relay(position);
             server.notifier.refresh_write_observer();
         }

@@ -12,7 +12,7 @@
 //! `discovery` finds the actual masters, and a `round` follows all of them. Their snapshots
 //! together form a single [replacement](crate::replacement) of the dataset.
 //!
-//! A standalone server follows the source in its `replicaof` setting, and its `ledger` stores the
+//! A standalone server follows the source in its `replicaof` setting, and `stored_offset` stores the
 //! replication offset atomically with the writes. A cluster records the source in its topology, and
 //! the `supervisor` on each node acts on that record.
 
@@ -63,7 +63,7 @@ pub(crate) fn configure_as_replica(server: &Server, source: ReplicaOfAddress) {
             OffsetAccuracy::Emptied => replacement::suspend_serving_dataset(server),
             OffsetAccuracy::Begun | OffsetAccuracy::Diverged => {}
         }
-        server.replica.ledger.start_tracking(&server.data, position);
+        server.replica.offset_tracker.start_tracking(&server.data, position);
     } else {
         server.data.expiry_clock().set(0);
     }
@@ -169,7 +169,7 @@ fn make_independent(server: &Arc<Server>, order: &ReplicaOfAction) -> CommandRes
     let expects_replicas =
         matches!(order, ReplicaOfAction::End) || !server.primary.feed.status().replicas.is_empty();
     let inheritance =
-        server.replica.ledger.stop_tracking().map(|position| match expects_replicas {
+        server.replica.offset_tracker.stop_tracking().map(|position| match expects_replicas {
             true => role_change::continue_source_history(server, &position),
             false => role_change::abandon_source_history(server, &position),
         });

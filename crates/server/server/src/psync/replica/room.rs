@@ -98,11 +98,11 @@ pub(super) fn clear_data_to_fit_snapshot(
             replacement::suspend_serving_dataset(server);
             server
                 .replica
-                .ledger
+                .offset_tracker
                 .set_pending_snapshot_position(data, ReplicationPosition::for_empty_dataset());
             replacement::commit(server, &staging, || ()).map_err(Into::into)
         });
-    server.replica.ledger.clear_pending_positions();
+    server.replica.offset_tracker.clear_pending_positions();
     following.masters.lock().iter().for_each(|master| master.status.lock().offset = None);
     emptied.map_err(|error| refused(&format!("has no room, and the old data stays: {error}")))
 }

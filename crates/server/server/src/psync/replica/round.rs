@@ -50,13 +50,13 @@ pub(super) fn run_replication_loop(server: &Arc<Server>, following: &SourceState
     let mut discovery = MasterDiscovery::new(&following.source);
     let mut pause = RECONNECT_DELAY;
     await_last_change(server, following);
-    if server.replica.ledger.position().is_none()
+    if server.replica.offset_tracker.position().is_none()
         && let Some(position) = role_change::freeze_final_position(server)
     {
         // Try to resume from this server's own position, because the new source may have been one
         // of its replicas.
-        server.replica.ledger.start_tracking(&server.data, position);
-        server.replica.ledger.persist_position(&server.data);
+        server.replica.offset_tracker.start_tracking(&server.data, position);
+        server.replica.offset_tracker.persist_position(&server.data);
     }
     expiry::wait_for_wall_clock_catch_up(&server.data, following);
     while !following.end.is_stop_requested() {
@@ -107,7 +107,7 @@ fn await_last_change(server: &Server, following: &SourceState) {
     server.jobs.pending_write_jobs().wait_until_finished();
     let is_changing = || {
         server.cluster.is_none() && replacement::is_running(None, &server.loading)
-            || server.primary.succession.is_scanning_for_expired_keys()
+            || server.primary.role_change.is_scanning_for_expired_keys()
     };
     while is_changing() && !following.end.wait_timeout(TICK) {}
 }
@@ -117,7 +117,8 @@ impl ReplicationAttempt<'_> {
     /// replication position. That is the case only for a standalone server that replicates from one
     /// master.
     pub fn offset_tracker(&self) -> Option<&OffsetTracker> {
-        (self.server.cluster.is_none() && self.masters == 1).then_some(&*self.server.replica.ledger)
+        (self.server.cluster.is_none() && self.masters == 1)
+            .then_some(&*self.server.replica.offset_tracker)
     }
 
     /// Replicates from each master on its own thread until told to stop.

@@ -201,7 +201,7 @@ pub(crate) struct Replica {
     pub has_seen_sentinel: AtomicBool,
     /// Tracks the persisted replication offset. It holds no position in a cluster, or if the source
     /// has several masters.
-    pub ledger: Arc<OffsetTracker>,
+    pub offset_tracker: Arc<OffsetTracker>,
     /// The state of the current replication source. In a cluster, this is set only on the node that
     /// replicates from it.
     pub following: Mutex<Option<Arc<SourceState>>>,
@@ -226,7 +226,7 @@ impl Replica {
     /// connected yet. The fallback matters because Sentinels promote the replica with the highest
     /// offset.
     pub fn offset(&self, source: &SourceState) -> Option<u64> {
-        source.offset().or_else(|| Some(self.ledger.position()?.offset))
+        source.offset().or_else(|| Some(self.offset_tracker.position()?.offset))
     }
 
     /// Stops the replication thread. Replication resumes the next time the server starts.

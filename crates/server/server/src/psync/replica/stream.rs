@@ -29,7 +29,7 @@ const STORE_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct MasterStream<'s> {
     server: &'s Server,
     master: &'s Master,
-    ledger: Option<&'s OffsetTracker>,
+    offset_tracker: Option<&'s OffsetTracker>,
     /// The index of this master within the source cluster, if the source has several masters.
     number_in_cluster: Option<usize>,
     commands: AofCommandReader<MasterConnection>,
@@ -64,7 +64,7 @@ impl<'s> MasterStream<'s> {
         MasterStream {
             server: round.server,
             master,
-            ledger: round.offset_tracker(),
+            offset_tracker: round.offset_tracker(),
             number_in_cluster: (round.masters > 1).then_some(number),
             commands: AofCommandReader::new(input, position.offset)
                 .with_memory_limit(input_memory_limit()),
@@ -85,10 +85,10 @@ impl<'s> MasterStream<'s> {
             }
             outcome => outcome,
         };
-        if let Some(ledger) = self.ledger {
+        if let Some(offset_tracker) = self.offset_tracker {
             self.applier.discard_unsent();
             if matches!(outcome, Err(ReplicationFailure::Differs(_))) {
-                ledger.mark_diverged();
+                offset_tracker.mark_diverged();
             }
         }
         outcome
@@ -128,13 +128,24 @@ impl<'s> MasterStream<'s> {
     /// Adds the next command or transaction to the batch. Returns any additional action that it
     /// requires, and its end position.
     fn read_unit(&mut self) -> Result<(Demand, ReplicationPosition), ReplicationFailure> {
-        let MasterStream { server, ledger, number_in_cluster, commands, applier, position, .. } =
-            self;
+        let MasterStream {
+            server,
+            offset_tracker,
+            number_in_cluster,
+            commands,
+            applier,
+            position,
+            ..
+        } = self;
         let mut demand = Demand::Nothing;
         let mut end = ReplicationPosition { fit: OffsetAccuracy::Exact, ..position.clone() };
         applier.add_encoded_commands(position.offset, |batch| {
             let before = batch.len();
-            batch.extend_from_slice(if ledger.is_some() { COMMAND_BOUNDARY_MARKER } else { &[] });
+            batch.extend_from_slice(if offset_tracker.is_some() {
+                COMMAND_BOUNDARY_MARKER
+            } else {
+                &[]
+            });
             let start = batch.len();
             let count = match commands.read_next_command(batch) {
                 Ok(0) => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
@@ -153,7 +164,9 @@ impl<'s> MasterStream<'s> {
             demand = flushes.detect_flush(unit).map_or(Demand::Nothing, Demand::KeepIndexes);
             end.has_search = flushes.has_search;
             end.database = selected_by(server, unit).unwrap_or(end.database);
-            ledger.iter().for_each(|ledger| ledger.push_expected_position(&end));
+            offset_tracker
+                .iter()
+                .for_each(|offset_tracker| offset_tracker.push_expected_position(&end));
             match number_in_cluster {
                 Some(number) => filter_of_cluster(batch, start, *number),
                 None => Ok(count),
@@ -167,13 +180,13 @@ impl<'s> MasterStream<'s> {
         check_apply_result(&self.server.config, self.applier.flush(in_flight))?;
         let applied = if in_flight == 0 { self.position.offset } else { self.sent };
         self.sent = self.position.offset;
-        if let Some(ledger) = self.ledger.filter(|_| in_flight == 0) {
-            ledger.record_success(self.position);
+        if let Some(offset_tracker) = self.offset_tracker.filter(|_| in_flight == 0) {
+            offset_tracker.record_success(self.position);
             let now = clock::monotonic_now();
-            if ledger.is_stored_position_stale()
+            if offset_tracker.is_stored_position_stale()
                 || now.saturating_sub(self.stored_at) >= STORE_INTERVAL
             {
-                ledger.persist_position(&self.server.data);
+                offset_tracker.persist_position(&self.server.data);
                 self.stored_at = now;
             }
         }

@@ -50,7 +50,7 @@ pub(super) fn write_server_section(page: &mut Page, server: &Server) {
     page.line("executable", system::executable_path().display());
     page.line("config_file", server.config.file_path().unwrap_or("".as_ref()).display());
     page.line("io_threads_active", u8::from(server.workers.all().len() > 1));
-    if let Some(remaining) = server.primary.farewell.remaining_wait() {
+    if let Some(remaining) = server.primary.shutdown_wait.remaining_wait() {
         page.line("shutdown_in_milliseconds", remaining.as_millis());
     }
     page.line("aryavarth_workers", server.workers.all().len());
