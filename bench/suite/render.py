@@ -104,14 +104,19 @@ def opening(part):
     listed = [rows[key] for key in LISTED]
     cells = [[row["label"], *(amount(row, it) for it in columns), ratio_cell(ratio(part, row, columns[0]))] for row in listed]
     peer = columns[1]
-    notes = (
-        "Each ratio compares Aryavarth with the better of the other two servers. **Bold** means that Aryavarth is worse, and ≈ "
-        f"that the results of the runs overlap. If {peer} syncs every write, it loses "
-        f"{amount(rows['power-always'], peer)} in the power cut, and {amount(rows['failover-killed'], peer)} if its leader is killed. "
-        f"{part['setup']} Results are medians of {run['runs']} interleaved runs on {run['machine']['cores']} cores; commit `{run['commit']}`, {run['date']}. "
+    legend = (
+        "Each ratio compares Aryavarth with the better of the other two servers. It is **bold** where Aryavarth is worse, and marked "
+        f"with ≈ where the ranges of the runs overlap. When {peer} is configured to sync every write, it loses "
+        f"{amount(rows['power-always'], peer)} in the power cut, and {amount(rows['failover-killed'], peer)} when its leader is killed "
+        "rather than stalled."
+    )
+    method = (
+        f"{part['setup']} Each result is the median of {run['runs']} interleaved runs on {run['machine']['cores']} cores, "
+        f"measured at commit `{run['commit']}` ({run['date']}). "
         f"See the [methodology and full results]({PAGE}#gains-and-losses), which also cover Kvrocks, etcd and embedded stores."
     )
-    return "\n\n".join([f"![Bar charts of the results in the table below]({PICTURE})", grid(["", *columns, "ratio"], cells, 1), paragraph(notes)])
+    picture = f"![Bar charts of the results in the table below]({PICTURE})"
+    return "\n\n".join([picture, grid(["", *columns, "ratio"], cells, 1), paragraph(legend), paragraph(method)])
 
 
 def replaced(path, text, name, content):

@@ -25,8 +25,9 @@ def measure(workspace):
         fail("control groups and mounts need root")
     seconds = LENGTH * workspace.seconds
     about = (
-        f"{workspace.scaled(JOBS):,} jobs; {workspace.scaled(sessions.KEYS):,} sessions of about 500 B, with 50 clients and `everysec`; "
-        f"{seconds:g} s per run. Lost writes count only acknowledged writes, from one client that sends up to {losses.RATE} per second."
+        f"The queue workloads process {workspace.scaled(JOBS):,} jobs. The session workload stores {workspace.scaled(sessions.KEYS):,} "
+        f"sessions of about 500 B, and uses 50 clients and `everysec`. Timed runs last {seconds:g} s. In the failure tests, one client "
+        f"sends up to {losses.RATE} writes per second, and a write counts as lost only if it was acknowledged."
     )
     table = new_table(workspace, SETUPS, about)
     for section in (queues, sessions.measure, losses.failovers, losses.power_cuts, single_writer):
