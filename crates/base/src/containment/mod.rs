@@ -9,7 +9,7 @@
 //! the duration of the call.
 //!
 //! ```text
-//!  request ─▶ contain_panic ─▶ command, query, index, Lua ─▶ without_containment ─▶ store, write path, Raft
+//!  request ─▶ contain_panic ─▶ command, query, index, Lua ─▶ without_panic_containment ─▶ store, write path, Raft
 //!  the process exits    │   `Err(Panicked)`                                │  the process exits
 //! ```
 //!

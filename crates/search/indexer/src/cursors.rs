@@ -32,8 +32,8 @@ const TOO_LARGE: CommandError = CommandError::limit(
      their end, or use FT.CURSOR DEL",
 );
 
-/// Identifies a cursor by the [scope](crate::Definition::access_scope_hash) of its index and its
-/// own id.
+/// Identifies a cursor by the [scope](crate::IndexDefinition::access_scope_hash) of its index and
+/// its own id.
 type CursorName = (u128, u64);
 
 #[derive(Default)]

@@ -87,7 +87,8 @@ impl Buffer {
     }
 
     /// Adds an alias, which is a term that refers to another term and has no postings of its own.
-    /// Segment merges keep the alias for as long as its [target](crate::Merge::target_of) exists.
+    /// Segment merges keep the alias for as long as its
+    /// [target](crate::SegmentMerger::target_of) exists.
     pub fn add_term_alias(&mut self, term: &[u8]) {
         self.terms.entry(term.into()).or_default();
     }

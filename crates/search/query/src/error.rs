@@ -27,7 +27,7 @@ pub enum SearchError {
     /// The parser panicked while parsing an index definition.
     #[error("{}", aryavarth_base::containment::Panicked)]
     Panicked,
-    /// The [`Host`](crate::Host) aborted the search. The message starts with an error code.
+    /// The [host](crate::SearchHost) aborted the search. The message starts with an error code.
     #[error("{0}")]
     Host(String),
 }

@@ -6,7 +6,7 @@
 //!  tls-ca-cert-file                              ▲
 //!                       SIGHUP, CONFIG SET ─ load ┤   old connections keep what they have
 //!                                                ▼
-//!  peer-tls-* ─────▶ load_peers ─▶ Certificates ─▶ PeerTls ─▶ new connections between nodes
+//!  peer-tls-* ─▶ load_peer_certificates ─────▶ PeerTls ─▶ new connections between nodes
 //! ```
 //!
 //! # Invariant

@@ -7,7 +7,7 @@
 //! crate parses the new address, but the caller reconnects and resends.
 //!
 //! ```text
-//!  Address ─▶ Stream (TCP, TLS, a Unix socket) ─┬─▶ Connection ─▶ Value ─▶ Info, SlotRange, moved_to
+//!  Address ─▶ Stream (TCP, TLS, a Unix socket) ─┬─▶ Connection ─▶ Value ─▶ Info, SlotRange
 //!             or any other Read + Write ────────┘        └─▶ questions to a Sentinel; the start of PSYNC
 //! ```
 //!

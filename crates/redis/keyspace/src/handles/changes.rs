@@ -5,8 +5,8 @@
 //! would be wasteful. A handle therefore attaches the equivalent commands to its writes:
 //!
 //! ```text
-//!  DescribedChange::partial_update(cx, key, |it| it.push(end, items))   the commands, if needed
-//!      .write(cx, |cx| …)                                               the writes they describe
+//!  ChangeCommands::partial_update(cx, key, |it| it.push(end, items))   the commands, if needed
+//!      .record_writes(cx, |cx| …)                                      the writes they describe
 //!
 //!  any other write ─▶ its whole value: SET, RESTORE or DEL
 //! ```

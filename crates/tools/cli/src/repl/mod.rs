@@ -7,7 +7,7 @@
 //! ```
 //!
 //! Wherever the two programs behave differently, the code checks the
-//! [`Dialect`](crate::remote::Dialect).
+//! [`CliFlavor`](crate::remote::CliFlavor).
 
 mod batch;
 mod complete;

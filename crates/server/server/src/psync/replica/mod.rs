@@ -12,9 +12,9 @@
 //! `discovery` finds the actual masters, and a `round` follows all of them. Their snapshots
 //! together form a single [replacement](crate::replacement) of the dataset.
 //!
-//! A standalone server follows the source in its `replicaof` setting, and `stored_offset` stores the
-//! replication offset atomically with the writes. A cluster records the source in its topology, and
-//! the `supervisor` on each node acts on that record.
+//! A standalone server follows the source in its `replicaof` setting, and `stored_offset` stores
+//! the replication offset atomically with the writes. A cluster records the source in its topology,
+//! and the `supervisor` on each node acts on that record.
 
 mod cluster_mark;
 mod discovery;

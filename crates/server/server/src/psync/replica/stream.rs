@@ -164,9 +164,7 @@ impl<'s> MasterStream<'s> {
             demand = flushes.detect_flush(unit).map_or(Demand::Nothing, Demand::KeepIndexes);
             end.has_search = flushes.has_search;
             end.database = selected_by(server, unit).unwrap_or(end.database);
-            offset_tracker
-                .iter()
-                .for_each(|offset_tracker| offset_tracker.push_expected_position(&end));
+            offset_tracker.iter().for_each(|tracker| tracker.push_expected_position(&end));
             match number_in_cluster {
                 Some(number) => filter_of_cluster(batch, start, *number),
                 None => Ok(count),
