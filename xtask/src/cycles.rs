@@ -10,7 +10,7 @@ type Imports<'a> = BTreeMap<(&'a str, String), String>;
 
 /// Reports the import cycles of the crate `crate_name`. Imports by the module `ignored_module` are
 /// ignored, and the modules in the directories `groups` count as top-level modules.
-pub fn check(
+pub fn find_import_cycles(
     tree: &SourceTree,
     crate_name: &str,
     ignored_module: Option<&str>,
@@ -112,7 +112,7 @@ mod tests {
     fn each_form_of_an_import_closes_a_cycle() {
         for text in ["crate::a::f();", "use crate::{\nd::{e, f},\na};", "use super::super::a;"] {
             assert_eq!(
-                extract_locations(&check(&with_last(text), "x", Some("x"), &[])),
+                extract_locations(&find_import_cycles(&with_last(text), "x", Some("x"), &[])),
                 ["a.rs:2", "b/mod.rs:1", "c/part.rs:1"].map(|it| format!("crates/x/src/{it}"))
             );
         }
@@ -125,14 +125,19 @@ mod tests {
             ("crates/x/src/a.rs", "use crate::b::B;"),
             ("crates/x/src/b.rs", "use crate::Other;"),
         ];
-        assert_eq!(check(&SourceTree::from_files(&files), "x", Some("x"), &[]).len(), 2);
+        assert_eq!(
+            find_import_cycles(&SourceTree::from_files(&files), "x", Some("x"), &[]).len(),
+            2
+        );
     }
 
     #[test]
     fn the_module_with_the_state_of_the_crate_may_import_its_users() {
         let files =
             [("crates/x/src/x.rs", "use crate::a;"), ("crates/x/src/a.rs", "use crate::x;")];
-        assert!(check(&SourceTree::from_files(&files), "x", Some("x"), &[]).is_empty());
+        assert!(
+            find_import_cycles(&SourceTree::from_files(&files), "x", Some("x"), &[]).is_empty()
+        );
     }
 
     #[test]
@@ -144,19 +149,22 @@ mod tests {
                 ("crates/x/src/g/low/mod.rs", text),
             ])
         };
-        assert!(check(&with_low(""), "x", Some("x"), &["g"]).is_empty());
-        assert!(!check(&with_low(""), "x", Some("x"), &[]).is_empty());
+        assert!(find_import_cycles(&with_low(""), "x", Some("x"), &["g"]).is_empty());
+        assert!(!find_import_cycles(&with_low(""), "x", Some("x"), &[]).is_empty());
         for text in ["use super::high;", "use crate::g::{high};", "use crate::a;"] {
-            assert!(!check(&with_low(text), "x", Some("x"), &["g"]).is_empty(), "{text}");
+            assert!(
+                !find_import_cycles(&with_low(text), "x", Some("x"), &["g"]).is_empty(),
+                "{text}"
+            );
         }
     }
 
     #[test]
     fn comments_tests_and_inner_modules_do_not_form_cycles() {
         let text = "// crate::a\n#[cfg(test)]\nuse crate::a;\nuse super::a;\nuse crate::{d::{a}};";
-        assert!(check(&with_last(text), "x", Some("x"), &[]).is_empty());
+        assert!(find_import_cycles(&with_last(text), "x", Some("x"), &[]).is_empty());
         assert_eq!(
-            extract_locations(&check(&with_last(text), "renamed", Some("x"), &[])),
+            extract_locations(&find_import_cycles(&with_last(text), "renamed", Some("x"), &[])),
             ["renamed"]
         );
     }

@@ -13,7 +13,7 @@ struct Ignored<'a> {
 }
 
 /// Reports ignored tests whose reason does not start with any of `reasons`.
-pub fn check(tree: &SourceTree, reasons: &[&str]) -> Vec<String> {
+pub fn check_ignore_reasons(tree: &SourceTree, reasons: &[&str]) -> Vec<String> {
     let mut tests = all(tree);
     tests.retain(|test| !reasons.iter().any(|reason| test.reason.starts_with(reason)));
     let finding = |Ignored { place, name, .. }| {
@@ -72,7 +72,11 @@ mod tests {
             ("#[cfg_attr(miri, ignore)]", 0),
             ("#[ignore = \"long; an hour\"]", 0),
         ] {
-            assert_eq!(check(&with(attribute), &["long"]).len(), count, "{attribute}");
+            assert_eq!(
+                check_ignore_reasons(&with(attribute), &["long"]).len(),
+                count,
+                "{attribute}"
+            );
         }
     }
 

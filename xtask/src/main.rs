@@ -38,9 +38,9 @@ fn main() -> ExitCode {
     };
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let findings = match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
-        [] => [layout, pages::check, ignored].map(|check| check(&tree)).concat(),
+        [] => [layout, pages::check_markdown_pages, ignored].map(|check| check(&tree)).concat(),
         ["layout"] => layout(&tree),
-        ["pages"] => pages::check(&tree),
+        ["pages"] => pages::check_markdown_pages(&tree),
         ["ignored"] => ignored(&tree),
         ["list-ignored", reason] => {
             ignored::ignored_test_names(&tree, reason).iter().for_each(|name| println!("{name}"));
@@ -64,12 +64,14 @@ fn layout(tree: &SourceTree) -> Vec<String> {
         crates::check_aliases(tree),
         rules::ACYCLIC_CRATES
             .iter()
-            .flat_map(|&(name, hub)| cycles::check(tree, name, hub, rules::MODULE_GROUPS))
+            .flat_map(|&(name, hub)| {
+                cycles::find_import_cycles(tree, name, hub, rules::MODULE_GROUPS)
+            })
             .collect(),
     ]
     .concat()
 }
 
 fn ignored(tree: &SourceTree) -> Vec<String> {
-    ignored::check(tree, rules::ALLOWED_IGNORE_REASONS)
+    ignored::check_ignore_reasons(tree, rules::ALLOWED_IGNORE_REASONS)
 }

@@ -8,7 +8,7 @@ use crate::tree::{File, SourceTree};
 const GUIDES: [&str; 3] = ["ARCHITECTURE.md", "CONTRIBUTING.md", "docs/tour.md"];
 const LIBRARY: &str = "crates/engine/src/lib.rs";
 
-pub fn check(tree: &SourceTree) -> Vec<String> {
+pub fn check_markdown_pages(tree: &SourceTree) -> Vec<String> {
     let mut findings = Vec::new();
     if !has_tested_example(tree) {
         findings.push(format!("README.md: the example must be the first one of {LIBRARY}"));
@@ -96,7 +96,7 @@ mod tests {
     fn findings(readme: &str, tour: &str) -> Vec<String> {
         let library = "//! ```text\n//! a\n//! ```\n//! ```\n//! # hidden();\n//! run();\n//! ```\n\
             fn a_b_c_d() { metric(\"e_f_g\") } // h_i_j_k";
-        check(&SourceTree::from_files(&[
+        check_markdown_pages(&SourceTree::from_files(&[
             ("README.md", readme),
             ("docs/tour.md", tour),
             (LIBRARY, library),

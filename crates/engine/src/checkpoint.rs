@@ -65,7 +65,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 pub use self::load::Checkpoint;
 use crate::ids::{KeyspaceNumber, SegmentId, SegmentSlot};
-use crate::index::{Entry, TableNumber};
+use crate::index::{HashIndexEntry, TableNumber};
 use crate::log::end::LogEnd;
 use crate::log::segment::{HEADER_LENGTH as HEADER, SegmentUsage};
 use crate::options::Options;
@@ -135,14 +135,14 @@ impl Checkpointer {
 
     /// Returns whether the log has grown enough since the last checkpoint to require a new one.
     pub fn is_due(&self) -> bool {
-        let index = self.contents.keyspaces.len() * size_of::<Entry>() as u64;
+        let index = self.contents.keyspaces.len() * size_of::<HashIndexEntry>() as u64;
         let interval = self.options.checkpoint_interval.max(INDEX_RATIO * index);
         self.uncovered_bytes() >= interval
     }
 
     /// Estimates the size of the next checkpoint in bytes, with a safety margin.
     pub fn estimated_size(&self) -> u64 {
-        self.contents.keyspaces.len() * size_of::<Entry>() as u64 / 2 * 3
+        self.contents.keyspaces.len() * size_of::<HashIndexEntry>() as u64 / 2 * 3
     }
 
     /// Returns whether a checkpoint should be written on close, which is the case if the next
@@ -154,7 +154,10 @@ impl Checkpointer {
     /// Returns the number of log bytes that no checkpoint covers, including those that were
     /// replayed at startup.
     fn uncovered_bytes(&self) -> u64 {
-        let since = self.log_end.written().saturating_sub(self.begun_at.load(Ordering::Relaxed));
+        let since = self
+            .log_end
+            .total_bytes_written()
+            .saturating_sub(self.begun_at.load(Ordering::Relaxed));
         since + self.replayed.load(Ordering::Relaxed)
     }
 }

@@ -144,11 +144,11 @@ impl ExpiryClock {
 
     /// Returns the current time on the expiry clock.
     pub fn now(&self) -> UnixMillis {
-        self.reading().now
+        self.current_reading().now
     }
 
     /// Returns the current time, together with the time from which new TTLs are measured.
-    pub(crate) fn reading(&self) -> ClockReading {
+    pub(crate) fn current_reading(&self) -> ClockReading {
         if !self.is_set.load(Ordering::Acquire) {
             return ClockReading { now: UnixMillis(0), beginning: self.unclamped_now() };
         }
@@ -159,7 +159,7 @@ impl ExpiryClock {
     }
 
     /// Returns the time on the expiry clock, ignoring its ceiling and the effect of
-    /// [`raise`](ExpiryClock::raise). Until the cluster has agreed on the time, this is the local
+    /// [`advance_to_at_least`](ExpiryClock::advance_to_at_least). Until the cluster has agreed on the time, this is the local
     /// machine's estimate.
     pub fn unclamped_now(&self) -> UnixMillis {
         let monotonic = self.disk.monotonic().as_millis() as i64;
@@ -222,7 +222,7 @@ impl ExpiryClock {
 
     /// Adjusts the clock by `correction_millis`, the correction that the cluster agreed on, and
     /// starts it. A clock that is already running pauses rather than going backward.
-    pub fn set(&self, correction_millis: i64) {
+    pub fn correct_and_start(&self, correction_millis: i64) {
         self.offset.fetch_add(correction_millis, Ordering::AcqRel);
         if self.is_set.load(Ordering::Acquire) {
             return;
@@ -249,7 +249,7 @@ impl ExpiryClock {
 
     /// Advances the clock to at least the given timestamp, but not beyond the limit set with
     /// [`set_pause_time`](ExpiryClock::set_pause_time).
-    pub fn raise(&self, moment: UnixMillis) {
+    pub fn advance_to_at_least(&self, moment: UnixMillis) {
         self.latest.fetch_max(moment.0.min(self.hold.load(Ordering::Relaxed)), Ordering::Relaxed);
     }
 
@@ -371,10 +371,10 @@ mod tests {
         assert_eq!(clock.now().0, wall.0 - 5);
         clock.set_ceiling(Some(UnixMillis(wall.0 - 9)));
         assert_eq!(clock.now().0, wall.0 - 5);
-        assert_eq!(clock.reading().beginning, wall);
+        assert_eq!(clock.current_reading().beginning, wall);
         clock.set_ceiling(None);
         assert!(clock.now() >= wall);
-        clock.raise(UnixMillis(wall.0 + 1_000_000));
+        clock.advance_to_at_least(UnixMillis(wall.0 + 1_000_000));
         assert_eq!(clock.now().0, wall.0 + 1_000_000);
     }
 
@@ -445,11 +445,11 @@ mod tests {
         let clock = ExpiryClock::new(Arc::new(disk.clone()), record(start), Timekeeper::Cluster);
         assert_eq!(clock.now().0, 0);
         assert_eq!(clock.state_for_manifest(), record(start));
-        clock.set(-(DAY as i64));
+        clock.correct_and_start(-(DAY as i64));
         assert_eq!(clock.now().0, start);
         disk.advance_clocks(Duration::from_secs(1));
         assert_eq!(clock.now().0, start + 1000);
-        clock.set(-500);
+        clock.correct_and_start(-500);
         assert_eq!(clock.now().0, start + 1000, "it stands still rather than going back");
     }
 }

@@ -162,7 +162,8 @@ impl Compactor {
         let mut survivors = self.maintenance.lock();
         let mut done = Compacted::default();
         let output = survivors.output_segment_id();
-        let victim = SegmentSurvey::of(&self.segments).choose_victim(self, output, goal, None);
+        let victim =
+            SegmentSurvey::from_segments(&self.segments).choose_victim(self, output, goal, None);
         let Some(victim) = victim else { return Ok(done) };
         let _loan = self.borrow_disk_space();
         survivors.compact(self, &victim, goal, &mut done)?;
@@ -214,7 +215,7 @@ impl Compactor {
         let mut done = Compacted::default();
         let mut copied = 0;
         while self.has_much_stale() && copied <= written {
-            let Some(victim) = SegmentSurvey::of(&self.segments).choose_victim(
+            let Some(victim) = SegmentSurvey::from_segments(&self.segments).choose_victim(
                 self,
                 survivors.output_segment_id(),
                 CompactionGoal::Idle,
@@ -235,7 +236,7 @@ impl Compactor {
     }
 
     fn has_much_stale(&self) -> bool {
-        let survey = SegmentSurvey::of(&self.segments);
+        let survey = SegmentSurvey::from_segments(&self.segments);
         let stale: u64 = survey.all.iter().map(|segment| survey.reclaimable_bytes(segment)).sum();
         let live = survey.total_record_bytes().saturating_sub(stale);
         stale > (live + live / 2).max(NEGLIGIBLE_STALE_BYTES)
@@ -273,7 +274,8 @@ impl Compactor {
         let mut too_large = Vec::new();
         let mut full = None;
         while !self.signals.is_stopping() {
-            let survey = SegmentSurvey::of(&self.segments).without(&too_large);
+            let survey =
+                SegmentSurvey::from_segments(&self.segments).with_excluded_segments(&too_large);
             let Some(victim) = survey.choose_victim(self, None, CompactionGoal::Full, newest)
             else {
                 break;
@@ -335,7 +337,7 @@ impl Compactor {
     /// Creates the throttle for a compaction run. Compaction yields to all other threads when it
     /// has little to do, and yields less as stale data accumulates.
     fn throttle(&self, effort: CompactionGoal) -> Throttle<'_> {
-        let survey = SegmentSurvey::of(&self.segments);
+        let survey = SegmentSurvey::from_segments(&self.segments);
         let total = survey.total_record_bytes();
         let stale: u64 = survey.all.iter().map(|segment| segment.usage().stale).sum();
         let is_urgent = stale * 2 > total && total > 4 * self.segments.typical_segment_size();

@@ -30,7 +30,7 @@ use crate::error::{Error, Result};
 /// # Errors
 /// Returns [`Error::InvalidOption`] if it does not. The message names `required_by` as the reason
 /// that compression is required.
-pub fn require(required_by: &str) -> Result<()> {
+pub fn ensure_available(required_by: &str) -> Result<()> {
     IS_AVAILABLE.then_some(()).ok_or_else(|| Error::InvalidOption {
         name: "zstd, a Cargo feature of aryavarth,",
         value: "off".to_owned(),

@@ -396,7 +396,7 @@ impl Error {
     }
 
     /// Describes the error and its location, omitting the recovery advice for corruption.
-    pub fn place(&self) -> String {
+    pub fn describe_without_advice(&self) -> String {
         match self {
             Error::Corrupt { path, offset, detail } => {
                 format!("corruption in {} at offset {offset}: {detail}", path.display())

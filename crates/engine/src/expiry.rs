@@ -20,7 +20,7 @@ use crate::index::TableNumber;
 use crate::keyspaces::key_index::KeyIndex;
 use crate::keyspaces::{KeyspaceState, blind};
 use crate::log::Segments;
-use crate::log::commit::Change;
+use crate::log::commit::RecordIndexUpdate;
 use crate::reclaim::{Guard, pin};
 use crate::store::changes::meter::MeterReporter;
 use crate::store::contents::StoreContents;
@@ -121,7 +121,7 @@ impl Expirer {
     pub fn new(contents: Arc<StoreContents>, buffer_size: u64) -> Expirer {
         Expirer {
             contents,
-            soon: ExpirySchedule::within(buffer_size),
+            soon: ExpirySchedule::with_memory_limit(buffer_size),
             watching: DeadlineNotifier::default(),
             removed: AtomicU64::new(0),
         }
@@ -130,8 +130,8 @@ impl Expirer {
     /// Reports a newly written deadline to the watcher, and schedules the key's removal if the
     /// deadline is near.
     #[inline]
-    pub fn note(&self, key: &[u8], change: &Change, deadline: UnixMillis) {
-        self.watching.found(key, deadline);
+    pub fn record_deadline(&self, key: &[u8], change: &RecordIndexUpdate, deadline: UnixMillis) {
+        self.watching.report_deadline(key, deadline);
         if !self.soon.is_within_horizon(deadline) {
             return;
         }
@@ -149,7 +149,7 @@ impl Expirer {
                 }
                 None => return,
             };
-        self.soon.note(deadline, key);
+        self.soon.schedule_removal(deadline, key);
     }
 
     /// Removes the scheduled keys whose deadlines have passed.
@@ -220,7 +220,7 @@ impl Expirer {
             }
             KeyIndex::Ordered(tree) => {
                 let view = tree.view(&guard);
-                for location in view.cursor(part).take(KEYS_IN_PART) {
+                for location in view.cursor_at_rank(part).take(KEYS_IN_PART) {
                     let key = ExpiringKey::Ordered { keyspace: number, location };
                     swept.visit(self, keyspace, (key, location), &guard);
                 }
@@ -241,9 +241,9 @@ impl Expirer {
             return Visited::Lasting;
         }
         // Ignore corruption here, because it is reported when the affected key is read.
-        let read = segment.record(guard, location.offset(), |header, record| {
+        let read = segment.with_record(guard, location.offset(), |header, record| {
             if let Some(deadline) = record.expires_at {
-                self.watching.found(record.key, deadline);
+                self.watching.report_deadline(record.key, deadline);
             }
             let expired = self.contents.is_expired(record.expires_at).then(|| record.key.to_vec());
             (header.record_length(), record.expires_at, expired)
@@ -288,7 +288,7 @@ impl Swept {
         self.visited += 1;
         match expirer.visit(keyspace, location, guard) {
             Visited::Removed => self.removed += 1,
-            Visited::Expires(deadline) => expirer.soon.note(deadline, key),
+            Visited::Expires(deadline) => expirer.soon.schedule_removal(deadline, key),
             Visited::Lasting => {}
         }
     }

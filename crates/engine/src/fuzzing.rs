@@ -27,24 +27,24 @@ const CHECKPOINT_HEADER: usize = 32;
 const CHECKPOINT_TRAILER: usize = 16;
 
 /// Decodes bytes as a record. Returns whether they are valid.
-pub fn record(bytes: &[u8]) -> bool {
+pub fn fuzz_record(bytes: &[u8]) -> bool {
     record::decode(bytes, ChecksumSalt::new(1, SegmentId(1)), 64).is_ok()
 }
 
 /// Decodes bytes as a manifest. Returns whether they are valid.
-pub fn manifest(bytes: &[u8]) -> bool {
+pub fn fuzz_manifest(bytes: &[u8]) -> bool {
     Manifest::decode(bytes, Path::new("manifest")).is_ok()
 }
 
 /// Parses bytes as a line of a KVS1 log. Returns whether they are valid.
-pub fn kvs1_line(bytes: &[u8]) -> bool {
+pub fn fuzz_kvs1_line(bytes: &[u8]) -> bool {
     crate::kvs1::parse_line(bytes).is_ok()
 }
 
 // --- Targets that fuzz whole files ---
 
 /// Opens a directory that contains a single KVS1 log consisting of `bytes`.
-pub fn kvs1_log(bytes: &[u8]) {
+pub fn fuzz_kvs1_log(bytes: &[u8]) {
     let disk = SimDisk::new();
     disk.put_file(&Path::new(DIRECTORY).join("logs/1.log"), bytes);
     match KvStore::open_with(DIRECTORY, options(&disk)) {
@@ -56,7 +56,7 @@ pub fn kvs1_log(bytes: &[u8]) {
 
 /// Corrupts the files of a store, then opens and reads it. Each mutation takes four bytes of input:
 /// one for the file, two for the offset, and the new value.
-pub fn corrupt_store(bytes: &[u8]) {
+pub fn fuzz_corrupt_store(bytes: &[u8]) {
     let disk = sample();
     let files = disk.files();
     for change in bytes.chunks_exact(4) {
@@ -71,7 +71,7 @@ pub fn corrupt_store(bytes: &[u8]) {
 }
 
 /// Appends `bytes` after the valid records of the open segment, then opens and reads the store.
-pub fn segment_tail(bytes: &[u8]) {
+pub fn fuzz_segment_tail(bytes: &[u8]) {
     let disk = sample();
     let path = open_segment(&disk);
     let mut contents = disk.contents(&path);
@@ -82,9 +82,9 @@ pub fn segment_tail(bytes: &[u8]) {
 }
 
 /// Mutates the manifest, recomputes its checksum, and opens the store.
-pub fn manifest_file(bytes: &[u8]) {
+pub fn fuzz_manifest_file(bytes: &[u8]) {
     let disk = sample();
-    let path = names().manifest();
+    let path = names().manifest_path();
     let mut contents = disk.contents(&path);
     change_each(&mut contents, bytes);
     let body = contents.len() - 4;
@@ -95,7 +95,7 @@ pub fn manifest_file(bytes: &[u8]) {
 }
 
 /// Mutates the checkpoint, recomputes its checksums, and opens the store.
-pub fn checkpoint_file(bytes: &[u8]) {
+pub fn fuzz_checkpoint_file(bytes: &[u8]) {
     let disk = sample();
     let path = names().checkpoint_path();
     let mut contents = disk.contents(&path);
@@ -231,7 +231,7 @@ fn check_values(store: &KvStore) {
 
 /// Applies the same operations to a store and to a map, and compares the results. Each operation
 /// takes three bytes of input, for its kind, key and value.
-pub fn operations(bytes: &[u8]) {
+pub fn fuzz_operations(bytes: &[u8]) {
     let mut disk = SimDisk::with_seed(3);
     let mut map = BTreeMap::new();
     let mut store = KvStore::open_with(DIRECTORY, options(&disk)).expect("an empty machine");

@@ -91,7 +91,7 @@ pub(crate) fn find_logs(
     }
     let mut logs = Vec::new();
     for name in files {
-        let Some(number) = names.number(name) else { continue };
+        let Some(number) = names.parse_file_number(name) else { continue };
         let path = names.folder().join(name);
         let is_one = match manifest.map(|manifest| (manifest, manifest.origin)) {
             None => !is_segment(disk, &path)?,
@@ -127,9 +127,9 @@ fn refuse_unwritten_segments(
 ) -> Result<()> {
     let mut found = false;
     for name in entries {
-        let Some(number) = names.number(name) else { continue };
+        let Some(number) = names.parse_file_number(name) else { continue };
         let path = names.folder().join(name);
-        if path != names.segment(SegmentId(number))
+        if path != names.segment_path(SegmentId(number))
             || read_file_prefix(disk, &path, HEAD)?.iter().any(|byte| *byte != 0)
         {
             return Ok(());
@@ -166,7 +166,7 @@ fn list(disk: &dyn Disk, names: &StorePaths) -> Result<Vec<String>> {
 }
 
 fn has_segments(disk: &dyn Disk, names: &StorePaths, files: &[String]) -> Result<bool> {
-    for name in files.iter().filter(|name| names.number(name).is_some()) {
+    for name in files.iter().filter(|name| names.parse_file_number(name).is_some()) {
         if is_segment(disk, &names.folder().join(name))? {
             return Ok(true);
         }

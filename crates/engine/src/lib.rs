@@ -129,7 +129,7 @@ mod for_servers {
     pub use crate::options::Timekeeper;
     pub use crate::recovery::RecoveryReport;
     pub use crate::replicated::{
-        LogResetWrites, LoggedEntry, LoggedPayload, NewEntry, Payload, PriorReplicaState,
+        ChangesOnLogReset, LoggedEntry, LoggedPayload, NewEntry, Payload, PriorReplicaState,
         ReplicatedLog, ReplicatedState, check_batch_fits_entry,
     };
     pub use crate::store::changes::bookmark::Bookmark;

@@ -223,7 +223,7 @@ impl Manifest {
         disk: &dyn Disk,
         names: &StorePaths,
     ) -> Result<Option<(Manifest, u16)>> {
-        let path = names.manifest();
+        let path = names.manifest_path();
         let Some(bytes) = read_file(disk, &path)? else { return Ok(None) };
         Ok(Some((Manifest::decode(&bytes, &path)?, u16::from_le_bytes([bytes[8], bytes[9]]))))
     }
@@ -234,7 +234,7 @@ impl Manifest {
     /// Returns [`Error::Io`] on failure, in which case either the old or the new manifest may be on
     /// disk.
     pub fn save(&self, disk: &dyn Disk, paths: &StorePaths) -> Result<()> {
-        self.try_save(disk, paths).map_err(UpdateFailure::error)
+        self.try_save(disk, paths).map_err(UpdateFailure::into_error)
     }
 
     /// Saves the manifest like [`save`](Manifest::save), but also reports whether a failure may
@@ -244,7 +244,7 @@ impl Manifest {
         disk: &dyn Disk,
         names: &StorePaths,
     ) -> std::result::Result<(), UpdateFailure> {
-        try_replace_file(disk, &names.manifest(), &self.encode())
+        try_replace_file(disk, &names.manifest_path(), &self.encode())
     }
 }
 

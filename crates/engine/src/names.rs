@@ -116,7 +116,7 @@ impl StorePaths {
         &self.folder
     }
 
-    pub fn segment(&self, id: SegmentId) -> PathBuf {
+    pub fn segment_path(&self, id: SegmentId) -> PathBuf {
         self.folder.join(format!("{:010}{}", id.0, self.layout.suffix()))
     }
 
@@ -130,7 +130,7 @@ impl StorePaths {
         self.section_index_path(id).ends_with(name).then_some(id)
     }
 
-    pub fn manifest(&self) -> PathBuf {
+    pub fn manifest_path(&self) -> PathBuf {
         self.folder.join(MANIFEST)
     }
 
@@ -138,11 +138,11 @@ impl StorePaths {
         self.folder.join(CHECKPOINT)
     }
 
-    pub fn reserve_path(&self) -> PathBuf {
+    pub fn reserve_file_path(&self) -> PathBuf {
         self.folder.join(RESERVE)
     }
 
-    pub fn lock(&self) -> PathBuf {
+    pub fn lock_path(&self) -> PathBuf {
         self.folder.join(LOCK)
     }
 
@@ -157,7 +157,7 @@ impl StorePaths {
     }
 
     /// Parses the number from the file name of a segment or a KVS1 log.
-    pub fn number(&self, name: &str) -> Option<u64> {
+    pub fn parse_file_number(&self, name: &str) -> Option<u64> {
         self.layout.number(name)
     }
 
@@ -209,10 +209,13 @@ mod tests {
             (Layout::Logs, "logs/0000000012.log", "0000000012.seg"),
         ] {
             let names = StorePaths::new(directory, layout);
-            let path = names.segment(SegmentId(12));
+            let path = names.segment_path(SegmentId(12));
             assert_eq!(path, directory.join(segment));
             let name = path.file_name().unwrap().to_str().unwrap();
-            assert_eq!((names.number(name), names.number(other)), (Some(12), None));
+            assert_eq!(
+                (names.parse_file_number(name), names.parse_file_number(other)),
+                (Some(12), None)
+            );
             let of_temporary = |name: &str| names.is_temporary(&format!("{name}.tmp"));
             assert!(of_temporary(name) && of_temporary("manifest") && !of_temporary(other));
             assert!(!is_store_copy_file_name("notes.seg"));

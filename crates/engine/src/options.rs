@@ -392,7 +392,7 @@ impl Options {
         check("max_key_length", self.max_key_length, 1, MAX_KEY_LENGTH)?;
         check("max_value_length", self.max_value_length, 0, MAX_VALUE_LENGTH)?;
         if self.compression == Compression::Always {
-            crate::compression::require("`Compression::Always`")?;
+            crate::compression::ensure_available("`Compression::Always`")?;
         }
         if let Durability::Interval(interval) = self.durability {
             let millis = u64::try_from(interval.as_millis()).unwrap_or(u64::MAX);

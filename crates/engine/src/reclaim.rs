@@ -269,7 +269,7 @@ mod kept {
         }
 
         /// Clears the pointer, keeping the old value alive until `self` is dropped.
-        pub fn withdraw(&self, guard: &Guard) {
+        pub fn unpublish(&self, guard: &Guard) {
             self.replace(None, guard);
         }
     }

@@ -112,7 +112,7 @@ impl ValuePointer {
 
     /// Extracts the value pointer from a deadline record. Returns `None` if `record` holds its own
     /// value.
-    pub fn of(record: &Record<'_>) -> Option<ValuePointer> {
+    pub fn from_record(record: &Record<'_>) -> Option<ValuePointer> {
         let is_elsewhere =
             record.kind == RecordKind::Deadline && record.value.len() == Self::LENGTH;
         is_elsewhere.then(|| ValuePointer::decode(record.value))
@@ -444,7 +444,7 @@ impl Header {
     }
 
     /// Interprets `bytes` as this header's complete record, without verifying the checksum.
-    pub fn view<'a>(&self, bytes: &'a [u8]) -> StoredRecord<'a> {
+    pub fn view_record<'a>(&self, bytes: &'a [u8]) -> StoredRecord<'a> {
         let (sequence, expires_at) = self.sequence_and_expiry(bytes);
         let value_start = self.key_range().end;
         StoredRecord(Record {
@@ -464,11 +464,11 @@ impl Header {
         })
     }
 
-    /// Interprets a partial record like [`view`](Header::view). `bytes` may end partway through the
+    /// Interprets a partial record like [`view_record`](Header::view_record). `bytes` may end partway through the
     /// value, which must be uncompressed.
     pub fn view_partial_record<'a>(&self, bytes: &'a [u8]) -> Record<'a> {
         let stored_length = (bytes.len() - self.key_range().end) as u32;
-        Header { stored_length, ..*self }.view(bytes).into_raw_record()
+        Header { stored_length, ..*self }.view_record(bytes).into_raw_record()
     }
 
     /// Tries to repair a corrupt record by substituting the given key and stored value. Returns the
@@ -491,7 +491,7 @@ impl Header {
             bytes.get_mut(value_start..)?.split_at_mut_checked(value.len())?;
         value_bytes.copy_from_slice(value);
         padding.fill(0);
-        self.check(&bytes, salt, offset).is_ok().then_some(bytes)
+        self.verify_record(&bytes, salt, offset).is_ok().then_some(bytes)
     }
 
     /// Verifies the checksum and returns the record at the start of `bytes`.
@@ -500,7 +500,7 @@ impl Header {
     /// Returns [`RecordDecodeError::Short`] if the record is truncated, or
     /// [`RecordDecodeError::Checksum`] if the checksum does not match.
     #[inline]
-    pub fn check<'a>(
+    pub fn verify_record<'a>(
         &self,
         bytes: &'a [u8],
         salt: ChecksumSalt,
@@ -510,7 +510,7 @@ impl Header {
         if salt.checksum(offset, &bytes[4..]) != self.checksum {
             return Err(RecordDecodeError::Checksum);
         }
-        Ok(self.view(bytes))
+        Ok(self.view_record(bytes))
     }
 }
 
@@ -526,7 +526,7 @@ pub fn decode(
     offset: u64,
 ) -> Result<(Header, Record<'_>), RecordDecodeError> {
     let header = Header::decode(bytes)?;
-    let record = header.check(bytes, salt, offset)?.into_raw_record();
+    let record = header.verify_record(bytes, salt, offset)?.into_raw_record();
     Ok((header, record))
 }
 
@@ -617,8 +617,8 @@ mod tests {
         let mut out = Vec::new();
         encode(&mut out, &record, SALT, 64, 64);
         let (_, read) = decode(&out, SALT, 64).unwrap();
-        assert_eq!(ValuePointer::of(&read), Some(place));
-        assert_eq!(ValuePointer::of(&sample()), None);
+        assert_eq!(ValuePointer::from_record(&read), Some(place));
+        assert_eq!(ValuePointer::from_record(&sample()), None);
         out.clear();
         encode(&mut out, &Record { value: b"short", ..record }, SALT, 64, 64);
         assert_eq!(decode(&out, SALT, 64).unwrap_err(), RecordDecodeError::Field("value length"));

@@ -109,7 +109,7 @@ impl Snapshots {
 
     /// Registers a snapshot that starts at `now` and returns its number. No segment that it may
     /// need is deleted while it is active.
-    pub fn begin(&self, now: Duration) -> u64 {
+    pub fn register_snapshot(&self, now: Duration) -> u64 {
         let mut state = self.state();
         let number = self.limits.newest.load(Ordering::SeqCst) + 1;
         self.limits.newest.store(number, Ordering::SeqCst);
@@ -118,7 +118,7 @@ impl Snapshots {
     }
 
     /// Unregisters a snapshot that is no longer in use.
-    pub fn end(&self, snapshot_number: u64) {
+    pub fn unregister(&self, snapshot_number: u64) {
         self.state().begun.remove(&snapshot_number);
     }
 
@@ -135,7 +135,7 @@ impl Snapshots {
 
     /// Retains a segment that was just removed from the manifest if a snapshot may need it. Returns
     /// whether it was retained.
-    pub fn keep(&self, segment: &Arc<Segment>) -> bool {
+    pub fn retain_segment_if_needed(&self, segment: &Arc<Segment>) -> bool {
         let mut state = self.state();
         let Some((&newest, _)) = state.begun.last_key_value() else { return false };
         if self.limits.is_invalidated(newest) {

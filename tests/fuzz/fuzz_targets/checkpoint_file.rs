@@ -3,5 +3,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    aryavarth::fuzzing::checkpoint_file(bytes);
+    aryavarth::fuzzing::fuzz_checkpoint_file(bytes);
 });

@@ -3,5 +3,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    aryavarth::fuzzing::corrupt_store(bytes);
+    aryavarth::fuzzing::fuzz_corrupt_store(bytes);
 });

@@ -3,5 +3,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    aryavarth::fuzzing::kvs1_log(bytes);
+    aryavarth::fuzzing::fuzz_kvs1_log(bytes);
 });

@@ -3,5 +3,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    aryavarth_server::fuzzing::lua(bytes);
+    aryavarth_server::fuzzing::fuzz_lua(bytes);
 });

@@ -3,5 +3,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    aryavarth::fuzzing::manifest(bytes);
+    aryavarth::fuzzing::fuzz_manifest(bytes);
 });

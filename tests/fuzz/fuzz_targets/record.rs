@@ -3,5 +3,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    aryavarth::fuzzing::record(bytes);
+    aryavarth::fuzzing::fuzz_record(bytes);
 });

@@ -3,5 +3,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    aryavarth_server::fuzzing::redis_conf(bytes);
+    aryavarth_server::fuzzing::fuzz_redis_conf(bytes);
 });

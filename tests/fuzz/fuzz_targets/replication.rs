@@ -3,5 +3,5 @@
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| {
-    aryavarth_server::fuzzing::replication(bytes);
+    aryavarth_server::fuzzing::fuzz_replication(bytes);
 });

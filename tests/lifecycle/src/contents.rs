@@ -95,7 +95,7 @@ impl DatasetContents {
             format_reply(it.field("library_name")) + " " + &format_reply(it.field("library_code"))
         };
         contents.libraries = libraries.elements().iter().map(describe).collect();
-        contents.libraries.retain(|library| !indexes::is_index_definition(library));
+        contents.libraries.retain(|library| !indexes::is_index_definition_library(library));
         contents.libraries.sort();
         Ok(contents)
     }

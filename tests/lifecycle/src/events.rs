@@ -76,7 +76,7 @@ pub static EVENTS: &[Event] = &[
     event("compact", SINGLE, operation::compact),
     event("contain-panics", &[], containment::inject_panics),
     event("pause-indexing", &[], containment::pause_indexing),
-    event("remove-index-files", FILED, index_files::remove),
+    event("remove-index-files", FILED, index_files::remove_index_files),
     event("corrupt-index-files", FILED, index_files::corrupt),
     event("put-back-index-files", FILED, index_files::restore_stale_files),
     event("fill-index-disk", FILED, index_files::fill_disk),
@@ -98,7 +98,7 @@ pub static EVENTS: &[Event] = &[
     event("start-on-rdb", &[], volumes::start_from_rdb).with(UnmodeledKeyPolicy::Lost),
     event("start-on-aof", &[], volumes::start_from_aof).with(UnmodeledKeyPolicy::Lost),
     event("lend-volume", SINGLE, volumes::run_redis_on_data_dir).with(UnmodeledKeyPolicy::Lost),
-    event("save", SINGLE, volumes::save).with(UnmodeledKeyPolicy::Lost),
+    event("save", SINGLE, volumes::check_redis_loads_saved_rdb).with(UnmodeledKeyPolicy::Lost),
     event("put-back-rdb", SINGLE, volumes::restore_earlier_rdb),
     event("follow", &[], following::replicate_from_redis).with(UnmodeledKeyPolicy::Lost),
     event("follow-replica", &[], following::replicate_from_replica).with(UnmodeledKeyPolicy::Lost),
@@ -143,7 +143,7 @@ pub static EVENTS: &[Event] = &[
     event("fail-save", UNSHARDED, volumes::inject_save_failure)
         .with(UnmodeledKeyPolicy::Lost)
         .not_in_fixed_seeds(),
-    event("restore-invalid", &[], backups::reject_invalid_restore_payload).not_in_fixed_seeds(),
+    event("restore-invalid", &[], backups::check_invalid_restore_is_rejected).not_in_fixed_seeds(),
     // This event needs Redis 8.8 as its model, because that is the version whose rules apply to
     // transactions when `maxmemory` is exceeded.
     event(

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 use std::{fmt, io, thread};
 
 use aryavarth_client::ConnectionError;
-use aryavarth_testkit::{TIMEOUT, check_processes};
+use aryavarth_testkit::{TIMEOUT, assert_no_process_failed};
 
 pub type Result<T = ()> = std::result::Result<T, Failure>;
 
@@ -65,7 +65,7 @@ pub fn retry<T>(goal: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T>
                 return fail_with(format!("timeout while waiting for {goal}: {text}"));
             }
             Err(Failure::Disturbed(_)) => {
-                check_processes();
+                assert_no_process_failed();
                 thread::sleep(Duration::from_millis(10) + begun.elapsed() / 10);
             }
             outcome => return outcome,

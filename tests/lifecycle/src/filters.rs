@@ -36,7 +36,7 @@ pub struct BloomFilterChecker {
 impl BloomFilterChecker {
     /// Prepares the test's Bloom filters for `step` by adding more items to them. If the step would
     /// not preserve the filters, deletes them instead.
-    pub fn prepare(&mut self, endpoint: &Endpoint, step: &Step) -> Result {
+    pub fn prepare_for_step(&mut self, endpoint: &Endpoint, step: &Step) -> Result {
         if step.unmodeled_key_policy() != UnmodeledKeyPolicy::Kept {
             if std::mem::take(self).items > 0 {
                 endpoint.connect()?.pipeline_checked(&each("UNLINK ?"))?;

@@ -59,7 +59,7 @@ pub fn is_unmodeled_key(key: &[u8]) -> bool {
 
 /// Returns whether `library` encodes an index definition. Redis includes such libraries in
 /// `FUNCTION LIST`, but Aryavarth does not.
-pub fn is_index_definition(library: &str) -> bool {
+pub fn is_index_definition_library(library: &str) -> bool {
     library.starts_with("aryavarth_index_")
 }
 
@@ -89,7 +89,7 @@ impl IndexChecker {
     /// Applies the next change to the search indexes, and updates the JSON documents that exist
     /// only on the server under test. If `step` would lose those documents, they are removed
     /// instead.
-    pub fn prepare(&mut self, world: &TestEnvironment<'_>, step: &Step) -> Result {
+    pub fn prepare_for_step(&mut self, world: &TestEnvironment<'_>, step: &Step) -> Result {
         let change = CHANGES[self.changes % CHANGES.len()].0;
         define(world, &change.split(" ; ").collect::<Vec<_>>())?;
         self.changes += 1;
@@ -114,7 +114,11 @@ impl IndexChecker {
 
     /// Compares search results with a scan of the model. Call this after `TestEnvironment::check`,
     /// which waits for imminent deadlines to pass.
-    pub fn check(&mut self, world: &TestEnvironment<'_>, step: &Step) -> Result {
+    pub fn check_results_match_model(
+        &mut self,
+        world: &TestEnvironment<'_>,
+        step: &Step,
+    ) -> Result {
         if step.lines.iter().any(|line| line.contains("FLUSH")) {
             define(world, &["FT._DROPINDEXIFX changing"])?;
             self.changes = 0;

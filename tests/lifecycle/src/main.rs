@@ -189,7 +189,8 @@ impl Test {
     fn run(&self) -> Result<(), String> {
         let begun = Instant::now();
         if !self.options.procedures {
-            run::check_command_table(&self.programs).map_err(|failure| failure.to_string())?;
+            run::check_write_commands_are_listed(&self.programs)
+                .map_err(|failure| failure.to_string())?;
         }
         let files = Mutex::new(self.options.replay.iter());
         let next_file = || files.lock().expect("no job has panicked").next();

@@ -113,11 +113,11 @@ impl Scenario for Script {
         for step in &self.steps {
             *steps += 1;
             let mut play_step = || {
-                filters.prepare(&world.site.endpoint(), step)?;
-                indexes.prepare(&world, step)?;
+                filters.prepare_for_step(&world.site.endpoint(), step)?;
+                indexes.prepare_for_step(&world, step)?;
                 (step.event.action)(&mut world, &step.lines)?;
-                world.check()?;
-                indexes.check(&world, step)?;
+                world.check_data_matches_reference()?;
+                indexes.check_results_match_model(&world, step)?;
                 filters.check(&world.site.endpoint())
             };
             play_step().map_err(|failure| failure.with_context(step.event.name))?;
@@ -159,7 +159,7 @@ impl Scenario for Script {
 }
 
 /// Checks that `commands.txt` has a row for every write command that the server supports.
-pub fn check_command_table(programs: &BinaryDirs) -> Result {
+pub fn check_write_commands_are_listed(programs: &BinaryDirs) -> Result {
     let files = TempDir::with_prefix("lifecycle-")?;
     let world = TestEnvironment::start(programs, &Default::default(), files.path())?;
     let writes = call(world.site.port(), "ACL CAT write")?;

@@ -218,7 +218,7 @@ impl DeploymentUnderTest {
         Ok(())
     }
 
-    pub fn check_settings(&self) -> Result {
+    pub fn check_settings_applied_on_all_nodes(&self) -> Result {
         for (name, wanted) in &self.settings {
             for at in 0..self.nodes.len() {
                 let get = || self.connect_to_node(at)?.call(&format!("CONFIG GET {name}"));

@@ -220,8 +220,8 @@ impl<'a> TestEnvironment<'a> {
     /// New expiration times may differ slightly, because the two sides ran each command at
     /// different times. After the comparison, the deployment's expiration times are copied to the
     /// reference server, so that later events must preserve them to the millisecond.
-    pub fn check(&mut self) -> Result {
-        aryavarth_testkit::check_processes();
+    pub fn check_data_matches_reference(&mut self) -> Result {
+        aryavarth_testkit::assert_no_process_failed();
         let wanted = self.expected_contents()?;
         let found = DatasetContents::read(&self.site.endpoint(), &wanted)?;
         self.ensure_equal("our data", &wanted, &found)?;
@@ -240,7 +240,7 @@ impl<'a> TestEnvironment<'a> {
         }
         Client::connect(self.model.port)?.pipeline_checked(&commands)?;
         self.tolerance.exact = found.expiry_times().collect();
-        self.site.check_settings()?;
+        self.site.check_settings_applied_on_all_nodes()?;
         self.check_users()
     }
 

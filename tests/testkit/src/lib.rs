@@ -35,7 +35,7 @@ mod server;
 mod wait;
 mod watch;
 
-pub use cluster::{TestCluster, Timeouts};
+pub use cluster::{TestCluster, TimeoutPreset};
 pub use connection::Connection;
 pub use delay::assert_low_latency;
 pub use depth::{fuzz_input_count, is_exhaustive, quick_or_full, sample, sample_in_round};
@@ -45,5 +45,6 @@ pub use reply::{Reply, encode_request, take_reply};
 pub use server::TestServer;
 pub use wait::{TIMEOUT, eventually, poll, wait_for_value};
 pub use watch::{
-    assert_panic_exits_process, check_processes, exit_on_panic_if, exit_on_server_panic,
+    assert_no_process_failed, assert_panic_exits_process, exit_on_panic_in_server_code,
+    exit_on_server_panic,
 };

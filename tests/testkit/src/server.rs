@@ -63,7 +63,7 @@ impl TestServer {
     }
 
     /// Makes the server listen on a free TCP port in addition to its Unix socket.
-    pub fn with_port(self) -> TestServer {
+    pub fn with_free_tcp_port(self) -> TestServer {
         self.set("port", free_port("127.0.0.1"))
     }
 

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::watch::check_processes;
+use crate::watch::assert_no_process_failed;
 
 /// How long any operation may take before a test fails. The limit is generous so that a busy
 /// machine does not cause spurious failures.
@@ -20,7 +20,7 @@ pub fn poll<T>(timeout: Duration, mut find: impl FnMut() -> Option<T>) -> Option
         if found.is_some() || begun.elapsed() >= timeout {
             return found;
         }
-        check_processes();
+        assert_no_process_failed();
         std::thread::sleep((begun.elapsed() / 10).clamp(PAUSES[0], PAUSES[1]));
     }
 }

@@ -93,7 +93,7 @@ impl MonitoredProcess {
 }
 
 /// Panics if any process started by this thread has failed.
-pub fn check_processes() {
+pub fn assert_no_process_failed() {
     for watch in STARTED.with_borrow(Vec::clone).iter().filter_map(Weak::upgrade) {
         watch.lock().poll_exit_status();
     }
@@ -103,7 +103,7 @@ pub fn check_processes() {
 /// a real server. Otherwise it could go unnoticed, because many of these threads are never joined
 /// and the async runtime ignores panics in tasks.
 pub fn exit_on_server_panic() {
-    exit_on_panic_if(|| {
+    exit_on_panic_in_server_code(|| {
         std::thread::current().name().is_some_and(|it| it.starts_with("aryavarth-"))
     });
 }
@@ -111,7 +111,7 @@ pub fn exit_on_server_panic() {
 /// Installs a panic hook like [`exit_on_server_panic`], for nodes that share a thread with their
 /// test. `is_server` returns whether the panicking code belongs to a node. Only the first call in a
 /// program has an effect.
-pub fn exit_on_panic_if(is_server: fn() -> bool) {
+pub fn exit_on_panic_in_server_code(is_server: fn() -> bool) {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let default = std::panic::take_hook();
@@ -129,7 +129,7 @@ pub fn exit_on_panic_if(is_server: fn() -> bool) {
     });
 }
 
-/// Verifies that a test harness has called [`exit_on_panic_if`]. The calling test, named `test`, is
+/// Verifies that a test harness has called [`exit_on_panic_in_server_code`]. The calling test, named `test`, is
 /// run again in a child process, where `trigger_panic` must make a node panic with the message
 /// `planted`.
 pub fn assert_panic_exits_process(test: &str, trigger_panic: impl FnOnce()) {

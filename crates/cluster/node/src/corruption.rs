@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use crate::context::NodeContext;
 use crate::error::NodeError;
-use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreContent, is_corrupt};
+use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreReplicaStatus, is_corrupt};
 use crate::knowledge::ClusterStateCache;
 use crate::knowledge::redundancy::{find_sole_replica_shard, sole_replica_error_message};
 
@@ -63,7 +63,9 @@ impl CorruptionReports {
     pub(crate) fn schedule_quarantine(&self, corruption: &Error) -> bool {
         let mut places = self.repairs.to_quarantine.lock();
         let is_new = places.len() < MAX_PENDING_QUARANTINES
-            && places.iter().all(|known| known.place() != corruption.place())
+            && places.iter().all(|known| {
+                known.describe_without_advice() != corruption.describe_without_advice()
+            })
             && !self.context.store.is_quarantined(corruption).unwrap_or(true);
         if is_new {
             places.push(corruption.clone());
@@ -74,7 +76,7 @@ impl CorruptionReports {
 
     /// Requests that this node be replaced, because the corruption cannot be repaired in place.
     pub(crate) fn request_replacement(&self, corruption: &Error) {
-        let corruption = corruption.place();
+        let corruption = corruption.describe_without_advice();
         match self.mark_corrupt() {
             Ok(Noted::Now) => {
                 tracing::error!(
@@ -102,11 +104,15 @@ impl CorruptionReports {
         else {
             return Ok(Noted::Before);
         };
-        if replicas == StoreContent::Corrupt {
+        if replicas == StoreReplicaStatus::Corrupt {
             return Ok(Noted::Before);
         }
-        let phase =
-            MembershipPhase::Member { cluster, node, shards, replicas: StoreContent::Corrupt };
+        let phase = MembershipPhase::Member {
+            cluster,
+            node,
+            shards,
+            replicas: StoreReplicaStatus::Corrupt,
+        };
         let noted = IdentityFile { phase, ..*identity_file };
         noted.write(&self.context.options.data_dir)?;
         *identity_file = noted;

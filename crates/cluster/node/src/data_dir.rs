@@ -19,10 +19,10 @@ pub struct DataDir {
 
 impl DataDir {
     pub fn new(directory: impl Into<PathBuf>) -> DataDir {
-        DataDir::on_disk(Arc::new(OsDisk::new()), directory)
+        DataDir::with_disk(Arc::new(OsDisk::new()), directory)
     }
 
-    pub fn on_disk(disk: Arc<dyn Disk>, directory: impl Into<PathBuf>) -> DataDir {
+    pub fn with_disk(disk: Arc<dyn Disk>, directory: impl Into<PathBuf>) -> DataDir {
         DataDir { disk, directory: directory.into() }
     }
 

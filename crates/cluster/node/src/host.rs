@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use crate::certificates::ExpiringCertificate;
 use crate::error::NodeError;
-use crate::messages::SearchState;
+use crate::messages::SearchReadiness;
 use crate::options::ClusterPolicy;
 
 /// A boxed future.
@@ -34,7 +34,7 @@ pub trait Host: Send + Sync + 'static {
     fn accept_pipe(&self, incoming: MessageStream) -> Option<MessageStream>;
 
     /// Returns the state of this node's search indexes. This must not block.
-    fn search_state(&self) -> SearchState;
+    fn search_state(&self) -> SearchReadiness;
 
     /// Returns the server's watchdog. The node calls this once, at startup.
     fn watchdog(&self) -> Arc<Watchdog>;

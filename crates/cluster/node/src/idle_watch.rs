@@ -17,7 +17,7 @@ pub(crate) struct GroupScan<T> {
 }
 
 impl<T: PartialEq> GroupScan<T> {
-    pub fn now(inputs: T) -> GroupScan<T> {
+    pub fn new(inputs: T) -> GroupScan<T> {
         GroupScan { inputs, at: Instant::now() }
     }
 
@@ -45,7 +45,7 @@ impl<T: PartialEq> IdleScanTracker<T> {
         let is_due =
             !both.is_some_and(|(last, inputs)| last.is_still_valid(inputs, node.group_count()));
         if is_due {
-            self.0 = inputs.map(GroupScan::now);
+            self.0 = inputs.map(GroupScan::new);
         }
         is_due
     }

@@ -76,7 +76,7 @@ pub use host::{BoxedFuture, Host};
 pub use local_shards::{LocalShard, LocalShards, ServingStatus};
 pub use member::Member;
 pub use messages::{
-    AdminRequest, CLIENT_REQUESTS, SearchState, decode_retry_reason, encode_retry_response,
+    AdminRequest, CLIENT_REQUESTS, SearchReadiness, decode_retry_reason, encode_retry_response,
 };
 pub use node::{ClusterNode, build_runtime, recover};
 pub use options::{ClusterOptions, ClusterPolicy};

@@ -174,11 +174,11 @@ fn newest_version() -> Result<ClusterVersion, NodeError> {
 impl ClusterPolicy {
     pub fn from_config(config: &Config) -> ClusterPolicy {
         ClusterPolicy {
-            lost_after: config.node_lost_after.positive_duration(),
+            lost_after: config.node_lost_after.nonzero_duration(),
             log_keep: u64::from(config.raft_log_keep),
-            scrub_period: config.scrub_period.positive_duration(),
+            scrub_period: config.scrub_period.nonzero_duration(),
             on_damage: config.on_damage,
-            finalize_after: config.finalize_after.positive_duration(),
+            finalize_after: config.finalize_after.nonzero_duration(),
             records_changes: config.change_retention().is_some(),
             split_limits: SplitLimits {
                 bytes: Some(config.shard_split_size.0).filter(|limit| *limit > 0),

@@ -204,7 +204,7 @@ impl SharedClock {
         self.clock().unclamped_now().0
     }
 
-    pub fn reading(&self) -> ClockReading {
+    pub fn current_reading(&self) -> ClockReading {
         ClockReading {
             time: self.running(),
             deviation: self.offset_from_wall_clock(),
@@ -219,7 +219,7 @@ impl SharedClock {
 
     /// Returns how many milliseconds this host's wall clock is ahead of the majority's, if known.
     pub fn wall_clock_skew(&self) -> Option<i64> {
-        self.reading().wall_clock_skew()
+        self.current_reading().wall_clock_skew()
     }
 
     /// Records a reading from a heartbeat, for the comparison of wall clocks.
@@ -254,7 +254,7 @@ impl SharedClock {
         });
         if planted::clock_is_not_compared() {
             if !self.is_set() {
-                self.clock().set(0);
+                self.clock().correct_and_start(0);
             }
             return ClockSyncOutcome::Steady;
         }
@@ -351,7 +351,7 @@ impl SharedClock {
 
     fn correct(&self, correction: i64) {
         let mut others = self.others();
-        self.clock().set(correction);
+        self.clock().correct_and_start(correction);
         let measured = others.values_mut().filter_map(|seen| seen.measured.as_mut());
         measured.for_each(|it| it.least_ahead -= correction);
         if let Some(deviation) = self.majority_deviation.lock().as_mut() {
@@ -429,7 +429,7 @@ mod tests {
     }
 
     fn behind(clock: &SharedClock, millis: u64) -> ClockReading {
-        ClockReading { time: clock.running() - millis, is_set: true, ..clock.reading() }
+        ClockReading { time: clock.running() - millis, is_set: true, ..clock.current_reading() }
     }
 
     #[tokio::test(start_paused = true)]
@@ -450,7 +450,7 @@ mod tests {
                     clock.sync_with_peers(&MEMBERS, ClockSyncUrgency::Waiting),
                     ClockSyncOutcome::Steady
                 );
-                let reading = clock.reading();
+                let reading = clock.current_reading();
                 assert!(reading.is_set && reading.deviation == 0 && !reading.is_skewed(), "{late}");
             }
         }
@@ -465,7 +465,7 @@ mod tests {
         clock.record_response(MEMBERS[1], reading, ago(0));
         clock.sync_with_peers(&MEMBERS, ClockSyncUrgency::Waiting);
         assert!(clock.is_set());
-        assert_eq!(clock.reading().deviation, 0);
+        assert_eq!(clock.current_reading().deviation, 0);
     }
 
     #[tokio::test(start_paused = true)]
@@ -474,7 +474,7 @@ mod tests {
         // but has not responded yet.
         let clock = overdue_clock();
         let members = [1, 2, 3, 4, 5].map(NodeId);
-        clock.record_response(members[1], clock.reading(), ago(0));
+        clock.record_response(members[1], clock.current_reading(), ago(0));
         let running = ClockReading { time: clock.running() + 800, ..behind(&clock, 0) };
         clock.record_heartbeat(members[2], running);
         clock.sync_with_peers(&members, ClockSyncUrgency::Waiting);
@@ -482,7 +482,7 @@ mod tests {
 
         clock.record_response(members[2], running, ago(0));
         clock.sync_with_peers(&members, ClockSyncUrgency::Waiting);
-        assert_eq!(clock.reading().deviation, 800);
+        assert_eq!(clock.current_reading().deviation, 800);
     }
 
     #[tokio::test(start_paused = true)]
@@ -509,6 +509,6 @@ mod tests {
         let clock = overdue_clock();
         clock.record_response(MEMBERS[1], behind(&clock, 3_600_000), ago(600));
         clock.sync_with_peers(&MEMBERS, ClockSyncUrgency::Waiting);
-        assert!((-3_599_400..-3_590_000).contains(&clock.reading().deviation));
+        assert!((-3_599_400..-3_590_000).contains(&clock.current_reading().deviation));
     }
 }

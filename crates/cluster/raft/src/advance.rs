@@ -14,7 +14,8 @@ use aryavarth::{EntryId, Term};
 
 use crate::leader::Leader;
 use crate::protocol::{
-    ElectionKind, Entry, Output, Payload, Request, RequestBody, RequestSummary, VoteChoice, Write,
+    ElectionKind, Output, Payload, RaftLogEntry, Request, RequestBody, RequestSummary, VoteChoice,
+    Write,
 };
 use crate::raft::{Raft, Role};
 
@@ -25,7 +26,7 @@ impl<D: Clone> Raft<D> {
 
     /// Processes all pending output of raft-rs. `input_entries` holds the complete entries of the
     /// most recent input, because raft-rs only sees entries without their payloads.
-    pub(crate) fn advance_with_entries(&mut self, mut input_entries: Vec<Entry<D>>) {
+    pub(crate) fn advance_with_entries(&mut self, mut input_entries: Vec<RaftLogEntry<D>>) {
         loop {
             self.save_vote();
             self.handle_role_change();
@@ -33,7 +34,7 @@ impl<D: Clone> Raft<D> {
             if let Some((first, ready)) = self.library.take_new_entries() {
                 input_entries.retain(|entry| entry.id.index >= first.index);
                 if input_entries.is_empty() {
-                    input_entries.push(Entry { id: first, payload: Payload::NoOp });
+                    input_entries.push(RaftLogEntry { id: first, payload: Payload::NoOp });
                 }
                 assert_eq!(
                     input_entries[0].id, first,
@@ -108,7 +109,7 @@ impl<D: Clone> Raft<D> {
 
     /// Appends a non-empty list of entries, replacing any existing entries at or after the first
     /// one's index.
-    pub(crate) fn append(&mut self, entries: Vec<Entry<D>>) {
+    pub(crate) fn append(&mut self, entries: Vec<RaftLogEntry<D>>) {
         let log = self.library.log_mut();
         let first = entries[0].id;
         if first.index < log.next_index() {
@@ -116,7 +117,7 @@ impl<D: Clone> Raft<D> {
             log.truncate(first.index);
             self.outputs.write(Write::TruncateAfter(log.last()));
         }
-        for Entry { id, payload } in &entries {
+        for RaftLogEntry { id, payload } in &entries {
             assert!(
                 id.index == log.next_index() && id.term <= self.vote.term,
                 "entry {id} is out of order"
@@ -139,11 +140,11 @@ impl<D: Clone> Raft<D> {
             self.library.advance_commit(self.log().implicitly_committed_config());
         }
         let committed = self.library.committed().filter(|it| Some(*it) > self.log().committed())?;
-        Some(self.log().next_config().map_or(committed, |config| config.min(committed)))
+        Some(self.log().next_config_entry_id().map_or(committed, |config| config.min(committed)))
     }
 
     fn commit(&mut self, up_to: EntryId) {
-        let changes_members = self.log().next_config() == Some(up_to);
+        let changes_members = self.log().next_config_entry_id() == Some(up_to);
         self.library.log_mut().commit(up_to);
         self.outputs.push(Output::Write(Write::Commit(up_to)));
         if !changes_members {

@@ -16,7 +16,7 @@ use crate::followers::Follower;
 use crate::library::ReplicationMode;
 use crate::log::index_after;
 use crate::protocol::{
-    Entry, OutgoingRequest, Output, RequestBody, RequestSummary, RequestTicket, Response,
+    OutgoingRequest, Output, RaftLogEntry, RequestBody, RequestSummary, RequestTicket, Response,
 };
 use crate::raft::Raft;
 
@@ -104,7 +104,7 @@ impl<D: Clone> Raft<D> {
     pub fn send_entries(
         &mut self,
         delivery: &ReplicationTask,
-        entries: Vec<Entry<D>>,
+        entries: Vec<RaftLogEntry<D>>,
     ) -> Option<OutgoingRequest<D>> {
         let &ReplicationTask::Entries { to, term, .. } = delivery else { return None };
         let matched =

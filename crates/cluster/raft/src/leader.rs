@@ -27,7 +27,8 @@ use crate::followers::Follower;
 use crate::membership::MembershipChange;
 use crate::obstacles::{self, StepDownTimer};
 use crate::protocol::{
-    ElectionKind, Entry, Output, Payload, Request, RequestBody, RequestNumber, RequestSummary, Time,
+    ElectionKind, Output, Payload, RaftLogEntry, Request, RequestBody, RequestNumber,
+    RequestSummary, Time,
 };
 use crate::raft::Raft;
 
@@ -52,7 +53,7 @@ impl Leader {
         Leader { listening_since: now, ..Leader::default() }
     }
 
-    pub fn deadline(&self) -> Time {
+    pub fn transfer_deadline(&self) -> Time {
         self.transfer.map_or(Time::NEVER, |transfer| transfer.deadline)
     }
 }
@@ -196,7 +197,7 @@ impl<D: Clone> Raft<D> {
         let is_saved = self.is_synced(self.outputs.config_commit)
             && (self.has_quorum_matching(|it| it.commit_known >= config)
                 || planted!(VotersLeaveEarly));
-        self.log().next_config().is_some() || (self.leading.is_some() && !is_saved)
+        self.log().next_config_entry_id().is_some() || (self.leading.is_some() && !is_saved)
     }
 
     fn check_writable(&self) -> Result<(), Error> {
@@ -206,7 +207,7 @@ impl<D: Clone> Raft<D> {
 
     fn append_own(&mut self, payload: Payload<D>) -> EntryId {
         let id = EntryId { term: self.vote.term, index: self.log().next_index() };
-        self.advance_with_entries(vec![Entry { id, payload }]);
+        self.advance_with_entries(vec![RaftLogEntry { id, payload }]);
         id
     }
 
@@ -219,7 +220,7 @@ impl<D: Clone> Raft<D> {
             // Step down after losing the quorum. Otherwise, followers that still receive this
             // node's heartbeats would refuse to elect another leader.
             self.resign();
-        } else if let Some(obstacle) = obstacles::check_step_down_reason(self) {
+        } else if let Some(obstacle) = obstacles::poll_step_down_reason(self) {
             self.outputs.push(Output::SteppedDown(obstacle));
             self.resign();
             // Give the other nodes time to campaign. This node has the longest log, so it would win

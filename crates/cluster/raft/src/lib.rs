@@ -87,8 +87,9 @@ pub use leader::{OnTransferTimeout, ReadIndex};
 pub use log::Log;
 pub use membership::{Membership, MembershipChange};
 pub use protocol::{
-    DeferredReply, ElectionKind, Entry, OutgoingRequest, Output, Payload, Request, RequestBody,
-    RequestTicket, Response, StepDownReason, Time, Vote, VoteChoice, Write, WriteCount,
+    DeferredReply, ElectionKind, OutgoingRequest, Output, Payload, RaftLogEntry, Request,
+    RequestBody, RequestTicket, Response, StepDownReason, Time, Vote, VoteChoice, Write,
+    WriteCount,
 };
 pub use raft::{PersistedState, Raft, Role};
 

@@ -135,7 +135,7 @@ impl Log {
     }
 
     /// Returns the entry id of the next configuration to take effect.
-    pub(crate) fn next_config(&self) -> Option<EntryId> {
+    pub(crate) fn next_config_entry_id(&self) -> Option<EntryId> {
         self.configs.first().map(|(id, _)| *id)
     }
 

@@ -22,7 +22,7 @@ pub(crate) struct StepDownTimer {
 /// Returns the reason why the leader should step down, if any. It should step down once a condition
 /// such as a stalled disk has prevented it from serving for too long. Call this on every leader
 /// tick.
-pub(crate) fn check_step_down_reason<D: Clone>(raft: &mut Raft<D>) -> Option<StepDownReason> {
+pub(crate) fn poll_step_down_reason<D: Clone>(raft: &mut Raft<D>) -> Option<StepDownReason> {
     let before = raft.leading.as_mut()?.hindered.take();
     let obstacle = current(raft)?;
     let (leases, committed) = match obstacle {

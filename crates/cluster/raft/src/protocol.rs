@@ -63,7 +63,7 @@ impl Vote {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry<D> {
+pub struct RaftLogEntry<D> {
     pub id: EntryId,
     pub payload: Payload<D>,
 }
@@ -96,7 +96,7 @@ pub enum RequestBody<D> {
     Vote { ballot: ElectionKind, last: Option<EntryId>, committed: Option<EntryId> },
     /// Appends the consecutive entries that follow `previous`. The follower responds once they are
     /// durable.
-    Append { previous: Option<EntryId>, entries: Vec<Entry<D>>, committed: Option<EntryId> },
+    Append { previous: Option<EntryId>, entries: Vec<RaftLogEntry<D>>, committed: Option<EntryId> },
     /// Renews the lease. `matched` is the last entry that the follower has acknowledged.
     Heartbeat { matched: Option<EntryId>, committed: Option<EntryId> },
     /// Tells the receiver that the leader has given up its lease, and asks it to start an election
@@ -220,7 +220,7 @@ pub enum Write<D> {
     /// Persists the vote and the leader's lease duration, together with the position of the last
     /// [`Write::Commit`].
     Vote(Vote, Duration),
-    Append(Vec<Entry<D>>),
+    Append(Vec<RaftLogEntry<D>>),
     /// Removes all entries after this one.
     TruncateAfter(Option<EntryId>),
     /// Removes all entries up to and including the given one, which has already been applied.

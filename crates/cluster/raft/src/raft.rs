@@ -21,8 +21,8 @@ use crate::log::Log;
 use crate::membership::Membership;
 use crate::outputs::Outputs;
 use crate::protocol::{
-    ElectionKind, Entry, Output, Payload, RequestSummary, RequestTicket, Response, Time, Vote,
-    VoteChoice, Write, WriteCount,
+    ElectionKind, Output, Payload, RaftLogEntry, RequestSummary, RequestTicket, Response, Time,
+    Vote, VoteChoice, Write, WriteCount,
 };
 use crate::requests::is_valid_entry_id;
 
@@ -135,7 +135,7 @@ impl<D: Clone> Raft<D> {
             return Err(Error::Change("this node is not a voter"));
         }
         let payload = Payload::Members(Arc::new(members));
-        self.append(vec![Entry { id: EntryId::new(0, 0), payload }]);
+        self.append(vec![RaftLogEntry { id: EntryId::new(0, 0), payload }]);
         self.library = RaftRsAdapter::new(self.node(), self.vote, self.log().clone());
         self.begin_election(ElectionKind::PreVote);
         Ok(())
@@ -173,7 +173,7 @@ impl<D: Clone> Raft<D> {
 
     /// Returns the time at which the next timeout expires.
     pub fn deadline(&self) -> Time {
-        self.leading.as_ref().map_or(self.timer.campaign_at, |leader| leader.deadline())
+        self.leading.as_ref().map_or(self.timer.campaign_at, |leader| leader.transfer_deadline())
     }
 
     /// Starts an election, unless this node is the leader or is following one.

@@ -14,7 +14,7 @@ use crate::library::{MAX_TERM_OR_INDEX, RaftRsAdapter};
 use crate::log::{Log, index_after};
 use crate::membership::Membership;
 use crate::protocol::{
-    DeferredReply, ElectionKind, Entry, Request, RequestBody, Response, Vote, VoteChoice,
+    DeferredReply, ElectionKind, RaftLogEntry, Request, RequestBody, Response, Vote, VoteChoice,
 };
 use crate::raft::Raft;
 
@@ -131,7 +131,7 @@ impl<D: Clone> Raft<D> {
     fn check_append(
         &self,
         mut previous: Option<EntryId>,
-        mut entries: Vec<Entry<D>>,
+        mut entries: Vec<RaftLogEntry<D>>,
         committed: Option<EntryId>,
     ) -> Result<RequestBody<D>, Response> {
         if self.is_installing || !previous.into_iter().chain(committed).all(is_valid_entry_id) {

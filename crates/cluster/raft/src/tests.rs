@@ -7,9 +7,9 @@ use aryavarth::{EntryId, Term};
 use aryavarth_topology::NodeId;
 
 use crate::{
-    ElectionKind, Entry, Error, Log, Membership, MembershipChange, Output, Payload, PersistedState,
-    Raft, Request, RequestBody, RequestTicket, Response, Role, StepDownReason, Time, Timeouts,
-    Vote, VoteChoice,
+    ElectionKind, Error, Log, Membership, MembershipChange, Output, Payload, PersistedState, Raft,
+    RaftLogEntry, Request, RequestBody, RequestTicket, Response, Role, StepDownReason, Time,
+    Timeouts, Vote, VoteChoice,
 };
 
 const LEASE: Duration = Duration::from_millis(100);
@@ -81,7 +81,8 @@ fn wait(raft: &mut Raft<()>, leases: u32) {
 fn commit(raft: &mut Raft<()>, id: EntryId) {
     raft.mark_synced(raft.write_count());
     let delivery = raft.replication_tasks().next().unwrap();
-    let sent = raft.send_entries(&delivery, vec![Entry { id, payload: Payload::NoOp }]).unwrap();
+    let sent =
+        raft.send_entries(&delivery, vec![RaftLogEntry { id, payload: Payload::NoOp }]).unwrap();
     raft.handle_response(sent.ticket, Response::Accepted);
     raft.mark_applied(id.index);
 }
@@ -155,7 +156,7 @@ fn earlier_answers_do_not_count_for_a_learner_that_was_added_again() {
     let added = raft.change_members(&add).unwrap();
     commit(&mut raft, added);
     let probe = raft.replication_tasks().last().unwrap();
-    let entries = vec![Entry { id: added, payload: Payload::NoOp }];
+    let entries = vec![RaftLogEntry { id: added, payload: Payload::NoOp }];
     let early = raft.send_entries(&probe, entries).unwrap().ticket;
     assert_eq!(early.to, learner);
     raft.change_members(&add).unwrap();
@@ -201,7 +202,7 @@ fn a_leader_that_was_stalled_keeps_its_term_and_has_no_lease() {
 #[test]
 fn a_committed_entry_is_never_replaced() {
     let mut raft = member();
-    let entries = vec![Entry { id: EntryId::new(3, 4), payload: Payload::NoOp }];
+    let entries = vec![RaftLogEntry { id: EntryId::new(3, 4), payload: Payload::NoOp }];
     let body = RequestBody::Append { previous: Some(EntryId::new(1, 3)), entries, committed: None };
     let reply = raft.receive(Request { from: NodeId(2), term: Term(3), lease: LEASE, body });
     assert_eq!(reply.answer, Response::Contradiction(EntryId::new(1, 4)));
@@ -216,7 +217,7 @@ fn a_heartbeat_does_not_wait_for_the_sync_of_entries() {
     let first = raft.receive(heartbeat());
     assert!(!raft.is_synced(first.after), "the promise to a new leader must be durable");
     raft.mark_synced(raft.write_count());
-    let entries = vec![Entry { id: EntryId::new(1, 6), payload: Payload::NoOp }];
+    let entries = vec![RaftLogEntry { id: EntryId::new(1, 6), payload: Payload::NoOp }];
     let previous = Some(EntryId::new(1, 5));
     let stored = raft.receive(request(RequestBody::Append { previous, entries, committed: None }));
     let second = raft.receive(heartbeat());
@@ -235,7 +236,7 @@ fn a_follower_that_has_lost_entries_says_so() {
 fn entries_are_sent_again_only_after_their_request_has_failed() {
     let mut raft = leader();
     let delivery = raft.replication_tasks().next().unwrap();
-    let blank = Entry { id: EntryId::new(2, 6), payload: Payload::NoOp };
+    let blank = RaftLogEntry { id: EntryId::new(2, 6), payload: Payload::NoOp };
     let sent = raft.send_entries(&delivery, vec![blank]).unwrap();
     let is_due_after_heartbeat = |raft: &mut Raft<()>| {
         raft.heartbeat();
@@ -277,7 +278,8 @@ fn no_request_or_answer_causes_a_panic() {
             // Generate only entries whose terms and indexes are in a valid order, because in
             // production the caller validates their order.
             let next = id.filter(|id| id.term <= term).and_then(|id| id.index.0.checked_add(1));
-            let entry = |index| Entry { id: EntryId::new(term.0, index), payload: Payload::NoOp };
+            let entry =
+                |index| RaftLogEntry { id: EntryId::new(term.0, index), payload: Payload::NoOp };
             let ballot = [ElectionKind::PreVote, ElectionKind::Vote, ElectionKind::Transfer]
                 [random.usize(..3)];
             let bodies = [
@@ -340,7 +342,7 @@ fn a_write_waits_for_a_slow_follower_but_not_for_a_snapshot_or_a_stalled_disk() 
     assert_eq!(obstacle_with(with_write(), NodeId(3)), Some(StepDownReason::AwaitsSnapshot));
     let mut raft = with_write();
     let delivery = raft.replication_tasks().next().unwrap();
-    let entry = Entry { id: EntryId::new(2, 7), payload: Payload::Data(()) };
+    let entry = RaftLogEntry { id: EntryId::new(2, 7), payload: Payload::Data(()) };
     let sent = raft.send_entries(&delivery, vec![entry]).unwrap();
     raft.handle_response(sent.ticket, Response::Accepted);
     assert_eq!(obstacle_with(raft, NodeId(2)), Some(StepDownReason::DiskStalled));
@@ -352,7 +354,7 @@ fn only_one_heartbeat_waits_for_the_commit_of_a_configuration() {
     let request = |body| Request { from: NodeId(2), term: Term(1), lease: LEASE, body };
     let id = EntryId::new(1, 6);
     let previous = Some(EntryId::new(1, 5));
-    let entries = vec![Entry { id, payload: Payload::Members(Arc::clone(raft.members())) }];
+    let entries = vec![RaftLogEntry { id, payload: Payload::Members(Arc::clone(raft.members())) }];
     raft.receive(request(RequestBody::Append { previous, entries, committed: None }));
     let replies = [(); 2].map(|()| {
         let reply = raft

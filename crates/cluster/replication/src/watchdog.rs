@@ -234,7 +234,7 @@ impl Watchdog {
 
     /// Samples all progress counters and decides whether the server is stalled. Several threads
     /// should call this a few times a second, so that detection still works if one of them hangs.
-    pub fn check(&self) {
+    pub fn check_for_stall(&self) {
         self.check_at(BootInstant::now());
     }
 
@@ -296,7 +296,7 @@ impl Watchdog {
         Duration::from_millis(self.longest_millis.load(Ordering::Acquire))
     }
 
-    /// Returns the current stall, as of the last [`check`](Watchdog::check).
+    /// Returns the current stall, as of the last [`check_for_stall`](Watchdog::check_for_stall).
     pub fn current_stall(&self) -> Option<Stall> {
         let duration = self.longest_without_progress();
         let cause = Activity::ALL.get(self.cause.load(Ordering::Relaxed));

@@ -64,7 +64,7 @@ impl Database {
 
     /// Returns the database that a client of this database switches to with `SELECT number`. If
     /// this database is staged, the returned database is staged too.
-    pub fn select(self, number: Database) -> Database {
+    pub fn resolve_select_target(self, number: Database) -> Database {
         Database(number.0 | self.0 & STAGED)
     }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{CheckpointedSegment, Checkpointer, ReplayExtent};
 use crate::ids::{Location, Sequence};
-use crate::index::{DisplacedEntry, Entry, Index, TableNumber};
+use crate::index::{DisplacedEntry, HashIndexEntry, Index, TableNumber};
 use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::catalog::Catalog;
 use crate::log::segment::{HEADER_LENGTH as HEADER, SegmentUsage};
@@ -41,7 +41,7 @@ impl CoveredSegments<'_> {
             (keyspace, removed)
         });
         let keyspaces = keyspaces.collect();
-        let removals = segments.keyspaces(Catalog::range_removal_count);
+        let removals = segments.with_catalog(Catalog::range_removal_count);
         let all = segments.all();
         // Ignore preallocated empty segments, because they contain no records that could follow a
         // pending entry.
@@ -57,7 +57,7 @@ impl CoveredSegments<'_> {
                 slot: segment.slot,
                 covered: segment.applied_offset(),
                 replay: if whole { ReplayExtent::Whole } else { ReplayExtent::Rest },
-                synced: segment.synced(),
+                synced: segment.synced_offset(),
                 usage: segment.effective_usage(),
             };
             match (segment.role, gap) {
@@ -89,7 +89,7 @@ impl CoveredSegments<'_> {
         &self,
         index: &Index,
         table: TableNumber,
-    ) -> (Vec<Entry>, Vec<DisplacedEntry>) {
+    ) -> (Vec<HashIndexEntry>, Vec<DisplacedEntry>) {
         let (mut entries, mut displaced) = index.entries_including_displaced(table);
         entries.truncate(entries.len() - displaced.len());
         displaced.retain(|displaced| self.covers(displaced.entry.location()));
@@ -109,7 +109,10 @@ impl CoveredSegments<'_> {
     pub(super) fn segment_metadata(&self) -> Vec<CheckpointedSegment> {
         let old = self.before.iter();
         let mut records: Vec<_> = old
-            .map(|(segment, record)| CheckpointedSegment { synced: segment.synced(), ..*record })
+            .map(|(segment, record)| CheckpointedSegment {
+                synced: segment.synced_offset(),
+                ..*record
+            })
             .collect();
         for segment in self.segments.all() {
             if self.before.iter().any(|(old, _)| old.id == segment.id) {
@@ -120,7 +123,7 @@ impl CoveredSegments<'_> {
                 slot: segment.slot,
                 covered: HEADER,
                 replay: ReplayExtent::Whole,
-                synced: segment.synced(),
+                synced: segment.synced_offset(),
                 usage: SegmentUsage::default(),
             });
         }

@@ -38,7 +38,7 @@ pub struct OrderedIndexSnapshot<'a> {
 
 impl OrderedIndexSnapshot<'_> {
     /// Takes a snapshot of the keyspace's index, or returns `None` if the keyspace is hashed.
-    pub fn of(keyspace: &KeyspaceState) -> Option<OrderedIndexSnapshot<'_>> {
+    pub fn for_keyspace(keyspace: &KeyspaceState) -> Option<OrderedIndexSnapshot<'_>> {
         let KeyIndex::Ordered(tree) = &keyspace.index else { return None };
         Some(OrderedIndexSnapshot { keyspace: keyspace.number, snapshot: tree.snapshot() })
     }
@@ -128,7 +128,7 @@ fn decode(bytes: &[u8]) -> Option<(StoredLeaf, &[u8])> {
 impl CheckpointReader<'_> {
     /// Verifies all blocks of a keyspace and advances `at` past the last one. Returns the byte
     /// range of the leaves in each block.
-    pub fn blocks(
+    pub fn verify_keyspace_blocks(
         &self,
         all: &[u8],
         at: &mut u64,
@@ -188,7 +188,7 @@ pub fn restore(
     places: &SlotRemapping,
     path: &Path,
 ) -> Result<()> {
-    let mut loader = tree.load();
+    let mut loader = tree.begin_bulk_load();
     let mut last = None;
     for block in blocks {
         let mut is_in_order = true;

@@ -8,7 +8,7 @@ use super::{CheckpointedSegment, HEADER_LENGTH, displaced, leaves};
 use crate::disk::{Access, Disk, DiskFile};
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Location, SegmentId, SegmentSlot, Sequence};
-use crate::index::{DisplacedEntry, Entry, HashSeed, Index, KeyHash, TableNumber};
+use crate::index::{DisplacedEntry, HashIndexEntry, HashSeed, Index, KeyHash, TableNumber};
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::keyspaces::key_index::KeyIndex;
 use crate::keyspaces::{KeyspaceState, Keyspaces};
@@ -180,7 +180,7 @@ fn displace(
     index: &Index,
     DisplacedEntry { entry, by }: &DisplacedEntry,
 ) -> Option<()> {
-    let hash = KeyHash::of(seed, by);
+    let hash = KeyHash::for_key(seed, by);
     let is_valid = hash.tag() == entry.tag()
         && !index.contains(&pin(), hash, entry.location())
         && index.find_displaced_entry(hash.table(), *entry).is_none();
@@ -195,8 +195,8 @@ pub(super) type SlotRemapping = Vec<Option<(SegmentSlot, u64)>>;
 
 /// Decodes an index entry and translates its location to the segment's current slot. Returns `None`
 /// if the entry is invalid, and `Some(None)` if its record is outside the segments in `remapping`.
-pub(super) fn remap_entry(bits: u64, remapping: &SlotRemapping) -> Option<Option<Entry>> {
-    let entry = Entry::from_bits(bits)?;
+pub(super) fn remap_entry(bits: u64, remapping: &SlotRemapping) -> Option<Option<HashIndexEntry>> {
+    let entry = HashIndexEntry::from_bits(bits)?;
     let location = entry.location();
     match remapping.get(usize::from(location.slot().0)).copied().flatten() {
         Some((slot, end)) if location.offset() < end => {
@@ -213,7 +213,7 @@ fn read_entries(
     range: &std::ops::Range<u64>,
     places: &SlotRemapping,
     path: &Path,
-    entries: &mut Vec<Entry>,
+    entries: &mut Vec<HashIndexEntry>,
 ) -> Result<()> {
     entries.clear();
     for bits in file[range.start as usize..range.end as usize].chunks_exact(8) {

@@ -123,7 +123,7 @@ impl CheckpointReader<'_> {
                 continue;
             }
             let (kind, parts) = match count {
-                0 => (KeyspaceKind::Ordered, self.blocks(&all, &mut at, keyspace)?),
+                0 => (KeyspaceKind::Ordered, self.verify_keyspace_blocks(&all, &mut at, keyspace)?),
                 _ => (KeyspaceKind::Hashed, self.verify_tables(&all, &mut at, keyspace, count)?),
             };
             indexes.push(StoredIndex { keyspace, kind, removed, parts });

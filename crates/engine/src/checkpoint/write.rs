@@ -53,7 +53,7 @@ impl Checkpointer {
         throttle: Throttle<'_>,
     ) -> Result<()> {
         self.contents.segments.fence.check()?;
-        let appended = self.log_end.written();
+        let appended = self.log_end.total_bytes_written();
         let outcome = self.write_whole(survivors, throttle);
         let next = match &outcome {
             Ok(()) => appended,
@@ -83,7 +83,7 @@ impl Checkpointer {
         while self.maintenance.abandoned.has_pending() {
             // Count abandoned records as stale first. Otherwise, their bytes would be unaccounted
             // for after a restart.
-            self.maintenance.abandoned.count();
+            self.maintenance.abandoned.add_to_stale_byte_counts();
             covered = CoveredSegments::capture(self);
         }
         let next_sequence = segments.next_sequence();
@@ -91,8 +91,11 @@ impl Checkpointer {
         let names = &segments.names;
         let path = temporary_path_for(&names.checkpoint_path());
         let _ = disk.remove(&path);
-        let copies: Vec<_> =
-            covered.keyspaces.iter().map(|(it, _)| OrderedIndexSnapshot::of(it)).collect();
+        let copies: Vec<_> = covered
+            .keyspaces
+            .iter()
+            .map(|(it, _)| OrderedIndexSnapshot::for_keyspace(it))
+            .collect();
         let ordered: u64 = copies.iter().flatten().map(OrderedIndexSnapshot::length).sum();
         let tables: u64 =
             covered.keyspaces.iter().map(|(it, _)| it.index.partitions().count() as u64).sum();
@@ -116,7 +119,7 @@ impl Checkpointer {
                 KeyIndex::Ordered(_) => 0,
             };
             if keyspace.number != KeyspaceNumber::DEFAULT {
-                out.put_keyspace(keyspace.number.0.into(), tables, removed.0)?;
+                out.put_keyspace_header(keyspace.number.0.into(), tables, removed.0)?;
             }
             match (&keyspace.index, copy) {
                 (KeyIndex::Hashed(index), _) => {
@@ -128,11 +131,11 @@ impl Checkpointer {
                 }
             }
             if keyspace.number == KeyspaceNumber::DEFAULT && *removed > Sequence(0) {
-                out.put_keyspace(KeyspaceNumber::DEFAULT.0.into(), 0, removed.0)?;
+                out.put_keyspace_header(KeyspaceNumber::DEFAULT.0.into(), 0, removed.0)?;
             }
         }
         if covered.removals > 0 {
-            out.put_keyspace(REMOVALS, 0, covered.removals)?;
+            out.put_keyspace_header(REMOVALS, 0, covered.removals)?;
         }
         if !displaced.is_empty() {
             out.put_displaced_entries(&displaced)?;
@@ -151,7 +154,7 @@ impl Checkpointer {
         disk.rename(&path, &names.checkpoint_path()).map_err(|e| Error::io("rename", &path, e))?;
         disk.sync_directory(names.folder()).map_err(|e| Error::io("sync", names.folder(), e))?;
         for record in records {
-            if let Some(segment) = segments.by_id(record.id) {
+            if let Some(segment) = segments.get_by_id(record.id) {
                 segment.set_replay_start(record.replay_start());
             }
         }

@@ -10,7 +10,7 @@ use super::{
 use crate::disk::{Access, Disk, DiskFile};
 use crate::error::{Error, Result};
 use crate::ids::KeyspaceNumber;
-use crate::index::{Entry, TableNumber};
+use crate::index::{HashIndexEntry, TableNumber};
 
 /// Number of bytes to buffer before writing to the file.
 const CHUNK: usize = 1 << 20;
@@ -37,7 +37,7 @@ impl CheckpointWriter {
         if self.buffer.len() >= CHUNK { self.flush() } else { Ok(()) }
     }
 
-    pub(super) fn put_keyspace(
+    pub(super) fn put_keyspace_header(
         &mut self,
         number: u32,
         table_count: usize,
@@ -56,7 +56,7 @@ impl CheckpointWriter {
         &mut self,
         keyspace: KeyspaceNumber,
         table: TableNumber,
-        entries: &[Entry],
+        entries: &[HashIndexEntry],
     ) -> Result<()> {
         let start = self.buffer.len();
         self.buffer.extend_from_slice(&(entries.len() as u32).to_le_bytes());
@@ -68,7 +68,7 @@ impl CheckpointWriter {
     }
 
     pub(super) fn put_displaced_entries(&mut self, entries: &[u8]) -> Result<()> {
-        self.put_keyspace(DISPLACED, 0, entries.len() as u64)?;
+        self.put_keyspace_header(DISPLACED, 0, entries.len() as u64)?;
         entries.chunks(CHUNK).try_for_each(|chunk| self.put(chunk))?;
         self.put(&crc32c::crc32c(entries).to_le_bytes())
     }

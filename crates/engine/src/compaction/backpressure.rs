@@ -44,7 +44,7 @@ pub(super) struct GarbageLevel {
 
 impl GarbageLevel {
     pub(super) fn measure(compactor: &Compactor) -> GarbageLevel {
-        let survey = SegmentSurvey::of(&compactor.segments);
+        let survey = SegmentSurvey::from_segments(&compactor.segments);
         let options = &compactor.options;
         let now = options.disk.monotonic();
         let mut freeable = 0;

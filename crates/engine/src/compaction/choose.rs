@@ -53,7 +53,7 @@ pub(super) struct SegmentSurvey {
 }
 
 impl SegmentSurvey {
-    pub fn of(segments: &Segments) -> SegmentSurvey {
+    pub fn from_segments(segments: &Segments) -> SegmentSurvey {
         let all = segments.all();
         let mut births = [Sequence(u64::MAX); 2];
         for segment in &all {
@@ -67,7 +67,7 @@ impl SegmentSurvey {
     }
 
     /// Excludes segments that must not be rewritten now.
-    pub fn without(self, excluded: &[SegmentId]) -> SegmentSurvey {
+    pub fn with_excluded_segments(self, excluded: &[SegmentId]) -> SegmentSurvey {
         SegmentSurvey { excluded: excluded.to_vec(), ..self }
     }
 
@@ -93,7 +93,7 @@ impl SegmentSurvey {
         let garbage = usage.stale + tombstones;
         // The compression dictionary counts as garbage only once all other records in the segment
         // are garbage.
-        if garbage >= segment.end().saturating_sub(segment.data_start()) {
+        if garbage >= segment.end_offset().saturating_sub(segment.data_start()) {
             segment.total_record_bytes()
         } else {
             garbage

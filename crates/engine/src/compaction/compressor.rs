@@ -59,7 +59,7 @@ pub(super) enum SkipCompressionScope {
 
 /// Whether to keep appending to the open output segment or to close it before a rewrite.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum OpenOutputAction {
+pub(super) enum OutputSegmentAction {
     Continue,
     End,
 }
@@ -82,19 +82,19 @@ impl Compressor {
         compactor: &Compactor,
         (victim, suited): (&Segment, Option<Arc<Dictionary>>),
         output: Option<&Segment>,
-    ) -> Result<OpenOutputAction> {
+    ) -> Result<OutputSegmentAction> {
         let own = victim.dictionary.get();
         let open = output.and_then(|it| it.dictionary.get());
         let is_wanted = own.is_some() || compactor.should_compress();
         if suited.is_none() && is_wanted && compactor.is_low_on_disk_space() {
-            return Ok(self.select_dictionary_low_space(victim, output));
+            return Ok(self.select_dictionary_for_full_disk(victim, output));
         }
         if compactor.is_compression_disabled() {
             self.next = None;
             return Ok(if open.is_some() {
-                OpenOutputAction::End
+                OutputSegmentAction::End
             } else {
-                OpenOutputAction::Continue
+                OutputSegmentAction::Continue
             });
         }
         // Keep compressed values compressed even if the log fits in memory, because compression may
@@ -108,7 +108,7 @@ impl Compressor {
         let is_small = victim.total_record_bytes()
             < super::choose::small_segment_threshold(&compactor.segments);
         Ok(if is_small && open.is_some() {
-            OpenOutputAction::Continue
+            OutputSegmentAction::Continue
         } else {
             self.switch(output)
         })
@@ -117,27 +117,27 @@ impl Compressor {
     /// Variant of [`prepare`](Compressor::prepare) for a nearly full disk. It reuses the dictionary
     /// of `victim`, the segment being compacted, so that the copied records are no larger than the
     /// originals.
-    pub fn select_dictionary_low_space(
+    pub fn select_dictionary_for_full_disk(
         &mut self,
         victim: &Segment,
         output: Option<&Segment>,
-    ) -> OpenOutputAction {
+    ) -> OutputSegmentAction {
         self.next = victim.dictionary.get().cloned();
         // An empty output segment may have been assigned a dictionary that it has not written yet.
         let is_due = |it: &Segment| it.total_record_bytes() == 0 && it.dictionary.get().is_some();
         if self.next.is_none() && output.is_some_and(is_due) {
-            return OpenOutputAction::End;
+            return OutputSegmentAction::End;
         }
         self.switch(output)
     }
 
-    fn switch(&self, output: Option<&Segment>) -> OpenOutputAction {
+    fn switch(&self, output: Option<&Segment>) -> OutputSegmentAction {
         let open = output.and_then(|output| output.dictionary.get());
         match &self.next {
             Some(next) if !open.is_some_and(|open| Arc::ptr_eq(open, next)) => {
-                OpenOutputAction::End
+                OutputSegmentAction::End
             }
-            _ => OpenOutputAction::Continue,
+            _ => OutputSegmentAction::Continue,
         }
     }
 
@@ -152,7 +152,7 @@ impl Compressor {
         segment: &Segment,
         verdict: SkipCompressionScope,
     ) -> Result<Option<Arc<Dictionary>>> {
-        let sample = CompressionSample::of(&compactor.contents, segment)?;
+        let sample = CompressionSample::from_segment(&compactor.contents, segment)?;
         let share = sample.compressible_fraction();
         if share < MIN_SAVING {
             return Ok(None);
@@ -164,7 +164,7 @@ impl Compressor {
             return Ok(None);
         };
         let saving = share * (1.0 - ratio);
-        let pays = saving * sample.live_bytes(segment) > dictionary.stored_length() as f64;
+        let pays = saving * sample.estimate_live_bytes(segment) > dictionary.stored_length() as f64;
         Ok((saving >= MIN_SAVING && pays).then_some(dictionary))
     }
 

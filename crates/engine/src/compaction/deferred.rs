@@ -163,7 +163,10 @@ impl DeferredRecords {
             };
             let record = (item[ORIGIN] & HAS_RECORD != 0).then(|| {
                 let bytes = &item[SECTION + sort_key(item).len()..];
-                Header::decode(bytes).expect("it was just encoded").view(bytes).into_raw_record()
+                Header::decode(bytes)
+                    .expect("it was just encoded")
+                    .view_record(bytes)
+                    .into_raw_record()
             });
             (u64::from(u32_at(item, 0)), origin, record)
         })

@@ -121,7 +121,7 @@ impl Defragmenter {
             return self.run_background(compactor, effort);
         }
         let has_victim = || {
-            SegmentSurvey::of(&compactor.segments)
+            SegmentSurvey::from_segments(&compactor.segments)
                 .choose_victim(compactor, None, effort, None)
                 .is_some()
         };
@@ -249,7 +249,7 @@ impl Defragmenter {
         mut segments: Vec<SegmentId>,
         effort: CompactionGoal,
     ) -> Result<Option<Job>> {
-        let segment = segments.pop().and_then(|id| compactor.segments.by_id(id));
+        let segment = segments.pop().and_then(|id| compactor.segments.get_by_id(id));
         if let Some(segment) = segment.filter(|segment| may_defragment(compactor, segment)) {
             let length = segment.total_record_bytes();
             let before = self.done;
@@ -371,7 +371,7 @@ fn may_defragment(compactor: &Compactor, segment: &Segment) -> bool {
 fn max_sources(compactor: &Compactor, candidates: &[Arc<Segment>]) -> usize {
     let segments = &compactor.segments;
     let free = segments.disk.free_space(segments.names.folder()).unwrap_or(0);
-    let longest = candidates.iter().map(|segment| segment.end()).max().unwrap_or(1);
+    let longest = candidates.iter().map(|segment| segment.end_offset()).max().unwrap_or(1);
     if compactor.is_low_on_disk_space() {
         0
     } else {

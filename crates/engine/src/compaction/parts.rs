@@ -27,7 +27,7 @@ use std::ops::Range;
 
 use super::Compactor;
 use super::choose::{OutputConstraint, SegmentSurvey, VictimSegment};
-use super::compressor::OpenOutputAction;
+use super::compressor::OutputSegmentAction;
 use super::disposition::{OriginTracker, can_discard_corrupt_range};
 use super::survivors::{CompactionWriter, CopyDecision, STEP_BYTES};
 use crate::error::{Error, Result};
@@ -71,8 +71,8 @@ impl CompactionWriter {
             return Err(Error::DiskFull { path: victim.path.clone() });
         }
         let open = self.output.as_ref().map(|open| &*open.segment);
-        let open = self.compressor.select_dictionary_low_space(victim, open);
-        if matches!(output, OutputConstraint::Younger) || open == OpenOutputAction::End {
+        let open = self.compressor.select_dictionary_for_full_disk(victim, open);
+        if matches!(output, OutputConstraint::Younger) || open == OutputSegmentAction::End {
             self.close_output(&compactor.segments)?;
         }
         self.claim = SpaceClaim::Compaction;
@@ -85,7 +85,7 @@ impl CompactionWriter {
         let Some(mut places) = split_points(compactor, victim)? else { return Ok(None) };
         let mut copied = 0;
         while let Some(last) = places.pop() {
-            let end = victim.end();
+            let end = victim.end_offset();
             let space = space_for_a_part(compactor);
             let mut start = last;
             while let Some(earlier) = places.pop_if(|place| end - place.offset <= space) {
@@ -103,7 +103,7 @@ impl CompactionWriter {
         part: Range<u64>,
         mut origins: OriginTracker,
     ) -> Result<u64> {
-        let floor = SegmentSurvey::of(&compactor.segments).oldest_creation_sequence();
+        let floor = SegmentSurvey::from_segments(&compactor.segments).oldest_creation_sequence();
         let holds = victim.total_value_holds();
         let is_held = || {
             let has_new_reference = victim.total_value_holds() != holds || !victim.is_compactable();
@@ -155,8 +155,8 @@ impl CompactionWriter {
             victim.is_being_rewritten_at(part.end),
             "no displaced entry refers to a removed part"
         );
-        assert_eq!(part.end, victim.end(), "all records after a cut were examined");
-        compactor.segments.cut(victim, part.start)?;
+        assert_eq!(part.end, victim.end_offset(), "all records after a cut were examined");
+        compactor.segments.truncate_sealed_segment(victim, part.start)?;
         Ok(copied)
     }
 }
@@ -177,12 +177,13 @@ fn space_for_a_part(compactor: &Compactor) -> u64 {
 /// Returns well-spaced offsets at which the victim can be split, in ascending order. Returns `None`
 /// if it contains corrupt data that may still be needed.
 fn split_points(compactor: &Compactor, victim: &Segment) -> Result<Option<Vec<SplitPoint>>> {
-    let floor: Sequence = SegmentSurvey::of(&compactor.segments).oldest_creation_sequence();
+    let floor: Sequence =
+        SegmentSurvey::from_segments(&compactor.segments).oldest_creation_sequence();
     let file = victim.file();
-    let mut scanner = Scanner::new(victim, &*file, victim.data_start(), victim.end());
+    let mut scanner = Scanner::new(victim, &*file, victim.data_start(), victim.end_offset());
     let mut origins = OriginTracker::default();
     let mut places = vec![SplitPoint { offset: HEADER_LENGTH, origins }];
-    let distance = victim.end() / SPLIT_POINTS;
+    let distance = victim.end_offset() / SPLIT_POINTS;
     // The kind of the first record in the current batch.
     let mut first = None;
     loop {
@@ -197,7 +198,7 @@ fn split_points(compactor: &Compactor, victim: &Segment) -> Result<Option<Vec<Sp
                 if record.batch == BatchPosition::Ends {
                     first = None;
                 }
-                if (first.is_none() || is_separable) && is_apart && next < victim.end() {
+                if (first.is_none() || is_separable) && is_apart && next < victim.end_offset() {
                     places.push(SplitPoint { offset: next, origins });
                 }
             }
@@ -278,7 +279,7 @@ mod tests {
         for call in (1..).step_by(23) {
             let disk = full.crashed_image(CrashPlan::KillProcess);
             let store = open_with_one_segment(&disk);
-            disk.crash_at(disk.calls() + call);
+            disk.crash_at(disk.device_call_count() + call);
             let compacted = store.compact();
             let image = disk.crashed_image(CrashPlan::LoseUnsynced);
             image.set_capacity(1 << 30);
@@ -316,12 +317,12 @@ mod tests {
         // Create a hard link to the segment, as another process might while compaction is copying
         // the records.
         disk.hard_link(&first.path, &copy).unwrap();
-        segments.cut(&first, HEADER_LENGTH).unwrap();
+        segments.truncate_sealed_segment(&first, HEADER_LENGTH).unwrap();
         assert!(disk.contents(&copy) == content);
         disk.remove(&copy).unwrap();
         // Retry, because readers in other tests running in this process may delay the truncation.
         let is_truncated = |_| {
-            segments.cut(&first, HEADER_LENGTH).unwrap();
+            segments.truncate_sealed_segment(&first, HEADER_LENGTH).unwrap();
             disk.contents(&first.path).len() as u64 == HEADER_LENGTH
         };
         assert!((0..20).any(is_truncated));

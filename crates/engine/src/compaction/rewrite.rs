@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::backpressure::write_credit_rate;
 use super::choose::{OutputConstraint, SegmentSurvey, VictimSegment};
-use super::compressor::OpenOutputAction;
+use super::compressor::OutputSegmentAction;
 use super::deferred::DeferredRecords;
 use super::disposition::{OriginTracker, RecordDisposition, can_discard_corrupt_range};
 use super::survivors::{CompactionWriter, CopyDecision, STEP_BYTES};
@@ -53,7 +53,7 @@ impl CompactionWriter {
         let mut rewritten = self.rewrite(compactor, victim, &rewriting, effort);
         if let Err(Error::DiskFull { .. }) = rewritten {
             self.discard_buffer();
-            let reached = rewriting.advance_to(victim.segment.end());
+            let reached = rewriting.advance_to(victim.segment.end_offset());
             rewritten = reached.and_then(|()| self.rewrite_incrementally(compactor, victim));
         }
         if let Err(error) = &rewritten
@@ -104,7 +104,7 @@ impl CompactionWriter {
         effort: CompactionGoal,
     ) -> Result<Option<u64>> {
         assert!(victim.is_sealed(), "only sealed segments are rewritten");
-        let survey = SegmentSurvey::of(&compactor.segments);
+        let survey = SegmentSurvey::from_segments(&compactor.segments);
         let floor = survey.tombstone_gc_threshold(victim);
         let throttle =
             compactor.throttle(effort).with_credit_rate(write_credit_rate(&survey, victim));
@@ -115,7 +115,7 @@ impl CompactionWriter {
         };
         let open = self.output.as_ref().map(|open| &*open.segment);
         let open = self.compressor.prepare(compactor, (victim, suited), open)?;
-        if matches!(output, OutputConstraint::Younger) || open == OpenOutputAction::End {
+        if matches!(output, OutputConstraint::Younger) || open == OutputSegmentAction::End {
             self.close_output(&compactor.segments)?;
         }
         let deferred = DeferredRecords::new(compactor);
@@ -126,7 +126,7 @@ impl CompactionWriter {
     /// Makes all copies durable and removes the old segment.
     fn finish(&mut self, compactor: &Compactor, victim: &Arc<Segment>) -> Result<()> {
         assert!(
-            victim.is_being_rewritten_at(victim.end()),
+            victim.is_being_rewritten_at(victim.end_offset()),
             "no displaced entry refers to a removed segment"
         );
         assert!(!victim.has_retained_log_entries(), "no replicated log reads a removed segment");
@@ -156,7 +156,7 @@ impl Rewrite<'_> {
     ) -> Result<Option<u64>> {
         let Rewrite { compactor, victim, floor, .. } = self;
         let file = victim.file();
-        let mut scanner = Scanner::new(victim, &*file, victim.data_start(), victim.end());
+        let mut scanner = Scanner::new(victim, &*file, victim.data_start(), victim.end_offset());
         let mut origins = OriginTracker::default();
         loop {
             if !victim.is_being_rewritten_at(scanner.offset()) {
@@ -254,7 +254,7 @@ impl Rewrite<'_> {
 /// Reads the record at `offset`, copying its key and value into `content` so that the thread does
 /// not stay pinned while it writes the output.
 fn read_into<'a>(segment: &Segment, offset: u64, content: &'a mut Vec<u8>) -> Result<Record<'a>> {
-    let (record, key_length) = segment.record(&pin(), offset, |_, record| {
+    let (record, key_length) = segment.with_record(&pin(), offset, |_, record| {
         content.clear();
         content.extend_from_slice(record.key);
         content.extend_from_slice(record.value);

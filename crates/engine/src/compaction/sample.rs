@@ -68,10 +68,10 @@ impl CompressionSample {
     ///
     /// # Errors
     /// Returns [`Error::Io`](crate::Error::Io) if the segment cannot be read.
-    pub fn of(contents: &StoreContents, segment: &Segment) -> Result<CompressionSample> {
+    pub fn from_segment(contents: &StoreContents, segment: &Segment) -> Result<CompressionSample> {
         let file = segment.file();
         let first = segment.data_start();
-        let end = segment.end();
+        let end = segment.end_offset();
         let distance = ((end - first) / SAMPLE_POSITIONS).max(WINDOW).next_multiple_of(8);
         let mut sample = CompressionSample::default();
         for start in (first..end).step_by(distance as usize) {
@@ -121,7 +121,7 @@ impl CompressionSample {
     }
 
     /// Estimates the uncompressed size in bytes of the segment's live records.
-    pub fn live_bytes(&self, segment: &Segment) -> f64 {
+    pub fn estimate_live_bytes(&self, segment: &Segment) -> f64 {
         segment.total_record_bytes() as f64 * self.live as f64 / self.read.max(1) as f64
     }
 

@@ -59,7 +59,7 @@ impl Compactor {
         }
         let mut survivors = self.maintenance.lock();
         for id in self.segments.all().iter().map(|segment| segment.id).collect::<Vec<_>>() {
-            let Some(segment) = self.segments.by_id(id).filter(|it| self.may_shrink(it)) else {
+            let Some(segment) = self.segments.get_by_id(id).filter(|it| self.may_shrink(it)) else {
                 continue;
             };
             state.total = state.done + segment.total_record_bytes();

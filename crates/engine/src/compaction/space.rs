@@ -79,7 +79,7 @@ impl Compactor {
     pub fn maintain_free_space(&self) {
         // Refresh the disk reserve's quotas here, because applying a replicated entry can create
         // garbage without extending any segment.
-        self.segments.reserve.set_quotas(self.segments.shares(0));
+        self.segments.reserve.set_quotas(self.segments.reserve_quotas(0));
         let is_backlogged = || self.segments.reserve.fullness() == DiskFullness::Backlogged;
         if is_backlogged() {
             // Writers are waiting for space. If this fails, the next maintenance round retries.
@@ -104,7 +104,7 @@ impl Compactor {
 
     /// Announces the rewrite of a segment, so that its copies are not mistaken for live data.
     pub(super) fn borrow_disk_space(&self) -> CompactionLoan<'_> {
-        self.segments.reserve.lend_to_compaction(self.segments.shares(0))
+        self.segments.reserve.lend_to_compaction(self.segments.reserve_quotas(0))
     }
 
     /// Compacts the log until `write` succeeds, or until there is nothing left to free.
@@ -215,7 +215,7 @@ impl Compactor {
     /// Returns whether so little garbage remains that compaction cannot make room for a rejected
     /// write. Without this check, every such write would rewrite much of the log.
     fn is_futile(&self, effort: CompactionGoal) -> bool {
-        self.segments.reserve.set_quotas(self.segments.shares(0));
+        self.segments.reserve.set_quotas(self.segments.reserve_quotas(0));
         effort == CompactionGoal::ForRemoves && !self.segments.reserve.is_worth_compacting()
     }
 
@@ -242,7 +242,7 @@ impl Compactor {
     /// Returns whether there is ample disk space for an optional rewrite of `segment`.
     pub(super) fn has_space_to_copy(&self, segment: &Segment) -> bool {
         let free = self.segments.disk.free_space(self.segments.names.folder());
-        !self.is_low_on_disk_space() && free.is_ok_and(|free| free / 2 >= segment.end())
+        !self.is_low_on_disk_space() && free.is_ok_and(|free| free / 2 >= segment.end_offset())
     }
 
     fn rewrite_until(
@@ -259,7 +259,8 @@ impl Compactor {
             if self.is_futile(effort) {
                 break;
             }
-            let survey = SegmentSurvey::of(&self.segments).without(&too_large);
+            let survey =
+                SegmentSurvey::from_segments(&self.segments).with_excluded_segments(&too_large);
             let Some(victim) =
                 survey.choose_victim(self, survivors.output_segment_id(), effort, newest)
             else {

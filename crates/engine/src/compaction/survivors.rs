@@ -207,7 +207,7 @@ impl CompactionWriter {
         if let Some(dictionary) = due {
             self.scratch.extend(dictionary.encode(segment.salt));
         }
-        let synced = segment.synced().min(offset);
+        let synced = segment.synced_offset().min(offset);
         encode_with_compression(
             &mut self.scratch,
             (record, compressed),
@@ -323,8 +323,8 @@ impl CompactionWriter {
         segments.fence.check()?;
         let open = self.output.as_ref().map(|output| &output.segment);
         for segment in self.filled.iter().chain(open) {
-            let end = segment.end();
-            if segment.synced() >= end {
+            let end = segment.end_offset();
+            if segment.synced_offset() >= end {
                 continue;
             }
             segment.sync(&segments.fence)?;

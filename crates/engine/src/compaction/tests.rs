@@ -20,7 +20,7 @@ use crate::store::write::batch::WriteBatch;
 /// that point.
 pub fn copy_segment_without_removing(core: &StoreCore) {
     let mut survivors = core.maintenance.lock();
-    if let Some(victim) = SegmentSurvey::of(&core.contents.segments).choose_victim(
+    if let Some(victim) = SegmentSurvey::from_segments(&core.contents.segments).choose_victim(
         &core.compactor,
         None,
         CompactionGoal::Full,

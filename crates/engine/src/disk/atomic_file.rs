@@ -41,7 +41,7 @@ impl UpdateFailure {
         }
     }
 
-    pub fn error(self) -> Error {
+    pub fn into_error(self) -> Error {
         match self {
             UpdateFailure::Unchanged(error) | UpdateFailure::InDoubt(error) => error,
         }
@@ -55,7 +55,7 @@ impl UpdateFailure {
 /// Returns [`Error::Io`] if a step fails, in which case either the old or the new contents may be
 /// on disk.
 pub fn replace_file(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> Result<()> {
-    try_replace_file(disk, path, bytes).map_err(UpdateFailure::error)
+    try_replace_file(disk, path, bytes).map_err(UpdateFailure::into_error)
 }
 
 /// Replaces a file like [`replace_file`], but also reports whether a failure may have changed it.

@@ -63,7 +63,7 @@ struct Keys {
 
 impl ExpirySchedule {
     /// Creates a queue that uses at most `bytes` of memory.
-    pub fn within(bytes: u64) -> ExpirySchedule {
+    pub fn with_memory_limit(bytes: u64) -> ExpirySchedule {
         let max_keys = (bytes / size_of::<ExpiringKey>() as u64).min(MAX_KEYS) as usize;
         ExpirySchedule { max_keys, ..ExpirySchedule::default() }
     }
@@ -84,7 +84,7 @@ impl ExpirySchedule {
     }
 
     /// Queues a key for removal if its deadline is near and the queue is not full.
-    pub fn note(&self, deadline: UnixMillis, key: ExpiringKey) {
+    pub fn schedule_removal(&self, deadline: UnixMillis, key: ExpiringKey) {
         if !self.is_within_horizon(deadline) {
             return;
         }
@@ -144,12 +144,12 @@ mod tests {
 
     #[test]
     fn keys_are_due_shortly_after_their_deadlines() {
-        let soon = ExpirySchedule::within(u64::MAX);
-        soon.note(at(1), key(0));
+        let soon = ExpirySchedule::with_memory_limit(u64::MAX);
+        soon.schedule_removal(at(1), key(0));
         assert_eq!(soon.take_due_keys(at(10_000), 9), [], "nothing was taken before");
-        soon.note(at(11_000), key(1));
-        soon.note(at(12_000), key(2));
-        soon.note(at(10_000 + HORIZON + 1), key(3));
+        soon.schedule_removal(at(11_000), key(1));
+        soon.schedule_removal(at(12_000), key(2));
+        soon.schedule_removal(at(10_000 + HORIZON + 1), key(3));
         assert_eq!(soon.take_due_keys(at(11_000), 9), []);
         assert_eq!(soon.take_due_keys(at(11_000 + 3 * TICK), 9), [key(1)]);
         assert_eq!(soon.take_due_keys(at(1_000_000), 9), [key(2)]);
@@ -158,18 +158,18 @@ mod tests {
 
     #[test]
     fn the_table_stays_within_its_memory() {
-        let soon = ExpirySchedule::within(3 * size_of::<ExpiringKey>() as u64);
+        let soon = ExpirySchedule::with_memory_limit(3 * size_of::<ExpiringKey>() as u64);
         soon.take_due_keys(NOW, 0);
-        (0..5).for_each(|tag| soon.note(at(1), key(tag)));
+        (0..5).for_each(|tag| soon.schedule_removal(at(1), key(tag)));
         assert_eq!(soon.take_due_keys(at(5000), 9).len(), 3);
     }
 
     #[test]
     fn many_keys_are_taken_in_parts() {
-        let soon = ExpirySchedule::within(u64::MAX);
+        let soon = ExpirySchedule::with_memory_limit(u64::MAX);
         soon.take_due_keys(NOW, 0);
-        (0..5).for_each(|tag| soon.note(at(1), key(tag)));
-        soon.note(at(1000), key(5));
+        (0..5).for_each(|tag| soon.schedule_removal(at(1), key(tag)));
+        soon.schedule_removal(at(1000), key(5));
         let taken: Vec<usize> = (0..4).map(|_| soon.take_due_keys(at(5000), 2).len()).collect();
         assert_eq!(taken, [2, 2, 2, 0]);
     }

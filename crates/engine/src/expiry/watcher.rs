@@ -44,7 +44,7 @@ impl DeadlineNotifier {
     }
 
     #[inline]
-    pub fn found(&self, key: &[u8], deadline: UnixMillis) {
+    pub fn report_deadline(&self, key: &[u8], deadline: UnixMillis) {
         if self.is_on.load(Ordering::Relaxed)
             && let Some(watcher) =
                 &self.state.read().unwrap_or_else(PoisonError::into_inner).watcher

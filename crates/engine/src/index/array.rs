@@ -20,7 +20,7 @@
 //! - An array is never modified after it has been replaced.
 
 use super::bucket::{Bucket, SLOTS, VacantSlotState};
-use super::entry::Entry;
+use super::entry::HashIndexEntry;
 use super::hash::Tag;
 use super::lines::AlignedBuckets;
 use super::marks::SlotMarks;
@@ -53,8 +53,10 @@ impl BucketArray {
         self.lines.len()
     }
 
-    pub fn bytes(&self, guard: &Guard) -> usize {
-        size_of_val(self) + self.lines.bytes() + self.marks(guard).map_or(0, SlotMarks::bytes)
+    pub fn memory_usage(&self, guard: &Guard) -> usize {
+        size_of_val(self)
+            + self.lines.heap_bytes()
+            + self.marks(guard).map_or(0, SlotMarks::memory_usage)
     }
 
     /// Calls `confirm` for the location of each entry with `tag`, and returns the first that it
@@ -95,7 +97,7 @@ impl BucketArray {
 
     /// Returns the slot that holds `entry`, matching both its tag and its location.
     #[inline]
-    pub fn locate(&self, entry: Entry) -> Option<OccupiedSlot<'_>> {
+    pub fn locate(&self, entry: HashIndexEntry) -> Option<OccupiedSlot<'_>> {
         for bucket in self.probe_sequence(entry.tag()) {
             let view = bucket.load_slots();
             if let Some(slot) = view.position(entry) {
@@ -111,7 +113,7 @@ impl BucketArray {
     /// Inserts an entry into the first vacant slot of its probe sequence. Returns the previous
     /// state of that slot.
     #[inline]
-    pub fn insert(&self, entry: Entry) -> VacantSlotState {
+    pub fn insert(&self, entry: HashIndexEntry) -> VacantSlotState {
         for bucket in self.probe_sequence(entry.tag()) {
             if let Some((slot, vacancy)) = bucket.load_slots().first_vacant_slot() {
                 bucket.put(slot, entry);
@@ -127,7 +129,7 @@ impl BucketArray {
     /// An entry that is in order belongs directly after the previous one, or in its home bucket if
     /// that comes later, so one pass over the array suffices. Out-of-order entries are inserted
     /// individually.
-    pub fn fill(&self, entries: impl Iterator<Item = Entry>) -> usize {
+    pub fn fill(&self, entries: impl Iterator<Item = HashIndexEntry>) -> usize {
         let all = self.lines.as_slice();
         let slots = all.len() * SLOTS;
         // All slots from the start of bucket `walked_from` up to slot `next` hold entries.
@@ -155,7 +157,7 @@ impl BucketArray {
 
     /// Iterates over all entries in approximate tag order. Entries that wrapped around the end of
     /// the array come first.
-    pub fn entries(&self) -> impl Iterator<Item = Entry> {
+    pub fn entries(&self) -> impl Iterator<Item = HashIndexEntry> {
         self.lines.as_slice().iter().flat_map(|slots| {
             let view = Bucket::new(slots).load_slots();
             (0..SLOTS).filter_map(move |at| view.entry(at))
@@ -171,7 +173,7 @@ impl BucketArray {
 
     /// Checks the invariants. Returns the number of DELETED slots.
     #[cfg(test)]
-    pub fn check(&self) -> usize {
+    pub fn assert_invariants(&self) -> usize {
         let buckets: Vec<Bucket<'_>> = self.lines.as_slice().iter().map(Bucket::new).collect();
         for entry in self.entries() {
             let place = self.locate(entry).expect("a search finds every entry");
@@ -179,13 +181,13 @@ impl BucketArray {
                 self.probe_sequence(entry.tag()).take_while(|b| !b.ptr_eq(place.bucket));
             assert!(passed.all(|bucket| bucket.load_slots().has_ever_been_full()));
         }
-        buckets.iter().map(|bucket| bucket.check()).sum()
+        buckets.iter().map(|bucket| bucket.check_invariants_and_count_deleted()).sum()
     }
 }
 
 impl OccupiedSlot<'_> {
     /// Replaces the slot's entry with another that has the same tag.
-    pub fn put(&self, entry: Entry) {
+    pub fn put(&self, entry: HashIndexEntry) {
         self.bucket.put(self.slot, entry);
     }
 

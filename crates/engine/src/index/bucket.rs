@@ -15,7 +15,7 @@
 //! - A bucket that has ever been full has no EMPTY slot. A search continues past such a bucket, and
 //!   stops at any other.
 
-use super::entry::Entry;
+use super::entry::HashIndexEntry;
 use super::hash::Tag;
 use super::sync::{AtomicU64, Ordering, fence};
 use crate::ids::Location;
@@ -65,14 +65,14 @@ impl<'a> Bucket<'a> {
 
     /// Writes `entry` to `slot`, which must either be occupied or be the first vacant slot.
     #[inline]
-    pub fn put(self, slot: usize, entry: Entry) {
+    pub fn put(self, slot: usize, entry: HashIndexEntry) {
         self.0[slot].store(entry.to_bits(), Ordering::Release);
     }
 
     /// Removes the entry in `slot`. Returns the new state of the slot.
     pub fn clear(self, slot: usize) -> VacantSlotState {
         let found = self.0[slot].load(Ordering::Relaxed);
-        assert!(Entry::from_bits(found).is_some(), "a vacancy cannot be cleared");
+        assert!(HashIndexEntry::from_bits(found).is_some(), "a vacancy cannot be cleared");
         let (left, bits) = if self.is_empty(LAST) {
             (VacantSlotState::Empty, EMPTY)
         } else {
@@ -91,10 +91,14 @@ impl<'a> Bucket<'a> {
 
     /// Checks the invariants. Returns the number of DELETED slots.
     #[cfg(test)]
-    pub fn check(self) -> usize {
+    pub fn check_invariants_and_count_deleted(self) -> usize {
         let view = self.load_slots();
         let count = |bits| view.0.iter().filter(|slot| **slot == bits).count();
-        assert!(view.0.iter().all(|bits| *bits <= DELETED || Entry::from_bits(*bits).is_some()));
+        assert!(
+            view.0
+                .iter()
+                .all(|bits| *bits <= DELETED || HashIndexEntry::from_bits(*bits).is_some())
+        );
         assert!(if view.has_ever_been_full() { count(EMPTY) == 0 } else { count(DELETED) == 0 });
         count(DELETED)
     }
@@ -131,7 +135,7 @@ impl BucketView {
     }
 
     #[inline]
-    pub fn position(&self, entry: Entry) -> Option<usize> {
+    pub fn position(&self, entry: HashIndexEntry) -> Option<usize> {
         first(self.mask(|bits| bits == entry.to_bits()))
     }
 
@@ -150,8 +154,8 @@ impl BucketView {
     }
 
     #[inline]
-    pub fn entry(&self, slot: usize) -> Option<Entry> {
-        Entry::from_bits(self.0[slot])
+    pub fn entry(&self, slot: usize) -> Option<HashIndexEntry> {
+        HashIndexEntry::from_bits(self.0[slot])
     }
 
     /// Returns a bitmask of the slots that satisfy `passes`. All slots are tested, because that is
@@ -173,10 +177,10 @@ pub struct TagMatches<'a> {
 }
 
 impl Iterator for TagMatches<'_> {
-    type Item = Entry;
+    type Item = HashIndexEntry;
 
     #[inline]
-    fn next(&mut self) -> Option<Entry> {
+    fn next(&mut self) -> Option<HashIndexEntry> {
         let at = first(self.left)?;
         self.left &= self.left - 1;
         self.view.entry(at)
@@ -187,8 +191,8 @@ impl Iterator for TagMatches<'_> {
 mod tests {
     use super::*;
 
-    fn entry(tag: u64, location: u64) -> Entry {
-        Entry::new(Tag::from_low_bits(tag), Location::from_bits(location))
+    fn entry(tag: u64, location: u64) -> HashIndexEntry {
+        HashIndexEntry::new(Tag::from_low_bits(tag), Location::from_bits(location))
     }
 
     fn empty() -> [AtomicU64; SLOTS] {
@@ -214,7 +218,8 @@ mod tests {
         let largest = (1 << Location::BITS) - 1;
         let entries = [entry(5, 2), entry(4, 2), entry(5, 3), entry(0, 2), entry(5, largest)];
         entries.iter().enumerate().for_each(|(at, entry)| bucket.put(at, *entry));
-        let matched: Vec<Entry> = bucket.load_slots().matches(Tag::from_low_bits(5)).collect();
+        let matched: Vec<HashIndexEntry> =
+            bucket.load_slots().matches(Tag::from_low_bits(5)).collect();
         assert_eq!(matched, [entries[0], entries[2], entries[4]]);
         assert!(bucket.load_slots().matches(Tag::from_low_bits(0)).eq([entries[3]]));
         assert_eq!(bucket.load_slots().position(entries[2]), Some(2));

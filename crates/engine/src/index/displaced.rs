@@ -27,21 +27,21 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use super::{Entry, Index, IndexWriter, KeyHash, TableNumber, Tag};
+use super::{HashIndexEntry, Index, IndexWriter, KeyHash, TableNumber, Tag};
 use crate::ids::Location;
 use crate::reclaim::Guard;
 
 /// An index entry that a write replaced without checking that it belongs to the same key.
 #[derive(Clone, Debug)]
 pub struct DisplacedEntry {
-    pub entry: Entry,
+    pub entry: HashIndexEntry,
     /// The key whose write displaced the entry.
     pub by: Box<[u8]>,
 }
 
 impl DisplacedEntry {
     /// Estimates the memory in bytes needed to track an entry displaced by `key`.
-    pub fn bytes(key: &[u8]) -> u64 {
+    pub fn estimated_memory(key: &[u8]) -> u64 {
         56 + key.len() as u64
     }
 }
@@ -79,12 +79,12 @@ impl DisplacedEntries {
     fn subtract(&self, key: &[u8]) {
         self.count.fetch_sub(1, Ordering::SeqCst);
         if let Some(lists) = self.lists.get() {
-            lists.bytes.fetch_sub(DisplacedEntry::bytes(key), Ordering::Relaxed);
+            lists.bytes.fetch_sub(DisplacedEntry::estimated_memory(key), Ordering::Relaxed);
         }
     }
 
     /// Removes all entries, and returns them.
-    pub(super) fn clear(&self) -> Vec<Entry> {
+    pub(super) fn clear(&self) -> Vec<HashIndexEntry> {
         let mut entries = Vec::new();
         for list in self.lists.get().into_iter().flat_map(|lists| &lists.by_table) {
             let list = std::mem::take(&mut *list.lock().unwrap_or_else(PoisonError::into_inner));
@@ -97,11 +97,11 @@ impl DisplacedEntries {
     }
 }
 
-fn entry_of(bits: u64) -> Entry {
-    Entry::from_bits(bits).expect("they are the bits of an entry")
+fn entry_of(bits: u64) -> HashIndexEntry {
+    HashIndexEntry::from_bits(bits).expect("they are the bits of an entry")
 }
 
-fn with_tag(list: &List, tag: Tag) -> impl Iterator<Item = (Entry, &[u8])> {
+fn with_tag(list: &List, tag: Tag) -> impl Iterator<Item = (HashIndexEntry, &[u8])> {
     let entries = list.range(tag.bits() << Location::BITS..);
     let entries = entries.map(|(bits, key)| (entry_of(*bits), &**key));
     entries.take_while(move |(entry, _)| entry.tag() == tag)
@@ -212,7 +212,7 @@ impl Index {
     pub fn entries_including_displaced(
         &self,
         table: TableNumber,
-    ) -> (Vec<Entry>, Vec<DisplacedEntry>) {
+    ) -> (Vec<HashIndexEntry>, Vec<DisplacedEntry>) {
         let counts = self.counts();
         let mut entries = self.entries_under(&counts, table);
         let list = self.displaced.list(self.position(table));
@@ -301,7 +301,7 @@ impl Index {
     }
 
     /// Waits for the current writer, and then calls `visit` for each displaced entry.
-    pub fn for_each_displaced_entry(&self, mut visit: impl FnMut(TableNumber, Entry)) {
+    pub fn for_each_displaced_entry(&self, mut visit: impl FnMut(TableNumber, HashIndexEntry)) {
         drop(self.counts());
         if self.displaced.count.load(Ordering::SeqCst) == 0 {
             return;
@@ -313,7 +313,11 @@ impl Index {
     }
 
     /// Returns `entry` together with the key that displaced it, or `None` if it is not displaced.
-    pub fn find_displaced_entry(&self, table: TableNumber, entry: Entry) -> Option<DisplacedEntry> {
+    pub fn find_displaced_entry(
+        &self,
+        table: TableNumber,
+        entry: HashIndexEntry,
+    ) -> Option<DisplacedEntry> {
         let by = self.displaced.list(self.position(table))?.get(&entry.to_bits())?.clone();
         Some(DisplacedEntry { entry, by })
     }
@@ -344,10 +348,10 @@ impl IndexWriter<'_> {
             let by_table = index.tables.iter().map(|_| Mutex::default()).collect();
             Lists { by_table, bytes: Arc::clone(bytes) }
         });
-        bytes.fetch_add(DisplacedEntry::bytes(key), Ordering::Relaxed);
+        bytes.fetch_add(DisplacedEntry::estimated_memory(key), Ordering::Relaxed);
         displaced.count.fetch_add(1, Ordering::SeqCst);
         let mut list = displaced.list(index.position(hash.table())).expect("it was just created");
-        let earlier = list.insert(Entry::new(hash.tag(), location).to_bits(), key.into());
+        let earlier = list.insert(HashIndexEntry::new(hash.tag(), location).to_bits(), key.into());
         assert!(earlier.is_none(), "an entry is in the table or displaced, not both");
     }
 
@@ -356,7 +360,9 @@ impl IndexWriter<'_> {
     #[inline]
     pub fn restore_key(&mut self, hash: KeyHash, key: &[u8], location: Location) {
         if self.index.displaced.count.load(Ordering::SeqCst) > 0 {
-            self.restore_if(hash.table(), Entry::new(hash.tag(), location), |by| by != key);
+            self.restore_if(hash.table(), HashIndexEntry::new(hash.tag(), location), |by| {
+                by != key
+            });
         }
     }
 
@@ -368,7 +374,12 @@ impl IndexWriter<'_> {
         self.restore_if(table, displaced.entry, |by| *by == *displaced.by);
     }
 
-    fn restore_if(&mut self, table: TableNumber, entry: Entry, accept: impl Fn(&[u8]) -> bool) {
+    fn restore_if(
+        &mut self,
+        table: TableNumber,
+        entry: HashIndexEntry,
+        accept: impl Fn(&[u8]) -> bool,
+    ) {
         let index = self.index;
         let position = self.index.position(table);
         let Some(mut list) = index.displaced.list(position) else { return };

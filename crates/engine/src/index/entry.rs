@@ -18,24 +18,24 @@ const _: () = assert!(Tag::BITS + Location::BITS == u64::BITS);
 
 /// The index entry for a key, which consists of its hash tag and the location of its newest record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Entry(u64);
+pub struct HashIndexEntry(u64);
 
-impl Entry {
+impl HashIndexEntry {
     /// Packs a tag and a location into an entry.
     ///
     /// # Panics
     /// Panics if `location` is invalid.
     #[inline]
-    pub fn new(tag: Tag, location: Location) -> Entry {
+    pub fn new(tag: Tag, location: Location) -> HashIndexEntry {
         let location = location.bits();
         assert!((FIRST_LOCATION..=LOCATION_MASK).contains(&location), "no record stands there");
-        Entry(tag.bits() << Location::BITS | location)
+        HashIndexEntry(tag.bits() << Location::BITS | location)
     }
 
     /// Decodes an entry, or returns `None` if the bits do not contain a valid location.
     #[inline]
-    pub fn from_bits(bits: u64) -> Option<Entry> {
-        (bits & LOCATION_MASK >= FIRST_LOCATION).then_some(Entry(bits))
+    pub fn from_bits(bits: u64) -> Option<HashIndexEntry> {
+        (bits & LOCATION_MASK >= FIRST_LOCATION).then_some(HashIndexEntry(bits))
     }
 
     #[inline]
@@ -60,8 +60,8 @@ impl Entry {
     /// # Panics
     /// Panics if `location` is invalid.
     #[inline]
-    pub fn with_location(self, location: Location) -> Entry {
-        Entry::new(self.tag(), location)
+    pub fn with_location(self, location: Location) -> HashIndexEntry {
+        HashIndexEntry::new(self.tag(), location)
     }
 }
 
@@ -73,9 +73,9 @@ mod tests {
     fn an_entry_round_trips_its_tag_and_location() {
         for tag in [0, 1, 0xff_ffff].map(Tag::from_low_bits) {
             for location in [2, 3, LOCATION_MASK].map(Location::from_bits) {
-                let entry = Entry::new(tag, location);
+                let entry = HashIndexEntry::new(tag, location);
                 assert_eq!((entry.tag(), entry.location()), (tag, location));
-                assert_eq!(Entry::from_bits(entry.to_bits()), Some(entry));
+                assert_eq!(HashIndexEntry::from_bits(entry.to_bits()), Some(entry));
                 assert_eq!(entry.with_location(Location::from_bits(7)).tag(), tag);
             }
         }
@@ -85,7 +85,7 @@ mod tests {
     fn bits_without_a_location_are_no_entry() {
         for tag in [0, 1, 0xff_ffff] {
             for location in 0..FIRST_LOCATION {
-                assert_eq!(Entry::from_bits(tag << Location::BITS | location), None);
+                assert_eq!(HashIndexEntry::from_bits(tag << Location::BITS | location), None);
             }
         }
     }
@@ -93,6 +93,6 @@ mod tests {
     #[test]
     #[should_panic(expected = "no record stands there")]
     fn a_reserved_location_is_refused() {
-        Entry::new(Tag::from_low_bits(1), Location::from_bits(1));
+        HashIndexEntry::new(Tag::from_low_bits(1), Location::from_bits(1));
     }
 }

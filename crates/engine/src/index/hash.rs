@@ -36,7 +36,7 @@ pub struct KeyHash(u64);
 
 impl KeyHash {
     #[inline]
-    pub fn of(seed: HashSeed, key: &[u8]) -> KeyHash {
+    pub fn for_key(seed: HashSeed, key: &[u8]) -> KeyHash {
         let hash = xxh3_64_with_seed(key, seed.0);
         #[cfg(feature = "simulation")]
         if seed == HashSeed::COLLIDING {
@@ -141,9 +141,9 @@ mod tests {
     #[test]
     fn the_hash_depends_on_key_and_seed() {
         // Checkpoints store tags derived from key hashes, so the hash function must never change.
-        assert_eq!(KeyHash::of(HashSeed(0), b""), KeyHash(0x2d06_8005_38d3_94c2));
-        assert_ne!(KeyHash::of(HashSeed(1), b"a"), KeyHash::of(HashSeed(2), b"a"));
-        assert_ne!(KeyHash::of(HashSeed(1), b"a"), KeyHash::of(HashSeed(1), b"b"));
+        assert_eq!(KeyHash::for_key(HashSeed(0), b""), KeyHash(0x2d06_8005_38d3_94c2));
+        assert_ne!(KeyHash::for_key(HashSeed(1), b"a"), KeyHash::for_key(HashSeed(2), b"a"));
+        assert_ne!(KeyHash::for_key(HashSeed(1), b"a"), KeyHash::for_key(HashSeed(1), b"b"));
     }
 
     #[test]

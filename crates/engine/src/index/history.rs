@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::entry::Entry;
+use super::entry::HashIndexEntry;
 use super::hash::KeyHash;
 use super::overlay::EntryChange;
 use crate::ids::Location;
@@ -75,7 +75,7 @@ struct Changes {
 #[derive(Debug)]
 struct Cleared {
     number: u64,
-    tables: Box<[Vec<Entry>]>,
+    tables: Box<[Vec<HashIndexEntry>]>,
     bytes: u64,
 }
 
@@ -117,7 +117,7 @@ impl IndexHistory {
 
     /// Registers a snapshot, and returns the number that the next change to the index will be
     /// given. The caller must hold the writer lock.
-    pub fn begin(&self, snapshot: u64, limits: &Arc<Limits>) -> u64 {
+    pub fn begin_snapshot(&self, snapshot: u64, limits: &Arc<Limits>) -> u64 {
         let mut state = self.state();
         let start = state.next;
         state.snapshots.push((snapshot, start));
@@ -129,7 +129,7 @@ impl IndexHistory {
     /// Ends a snapshot, which allows
     /// [`prune_obsolete_changes`](IndexHistory::prune_obsolete_changes) to free the changes kept
     /// only for it.
-    pub fn end(&self, snapshot: u64) {
+    pub fn end_snapshot(&self, snapshot: u64) {
         let mut state = self.state();
         state.snapshots.retain(|(number, _)| *number != snapshot);
         self.is_used.store(!state.is_over(), Ordering::Relaxed);
@@ -137,7 +137,7 @@ impl IndexHistory {
 
     /// Records a change that is about to be applied. The caller must hold the writer lock.
     #[cold]
-    pub fn note(&self, change: EntryChange) {
+    pub fn record_change(&self, change: EntryChange) {
         let state = &mut *self.state();
         if state.is_over() {
             return self.is_used.store(false, Ordering::Relaxed);
@@ -166,9 +166,9 @@ impl IndexHistory {
     /// Saves the entries of an index that is about to be cleared. The caller must hold the writer
     /// lock.
     #[cold]
-    pub fn record_clear(&self, tables: Box<[Vec<Entry>]>) {
+    pub fn record_clear(&self, tables: Box<[Vec<HashIndexEntry>]>) {
         let state = &mut *self.state();
-        let bytes = |table: &Vec<Entry>| size_of_val(table) + size_of_val(&**table);
+        let bytes = |table: &Vec<HashIndexEntry>| size_of_val(table) + size_of_val(&**table);
         let bytes = tables.iter().map(|table| bytes(table) as u64).sum();
         let number = state.next;
         state.next += 1;
@@ -183,7 +183,12 @@ impl IndexHistory {
 
     /// Looks up the state that keys with the given `hash` had before change number `change_number`.
     /// `table` is the hash table that `hash` maps to.
-    pub fn lookup_since(&self, change_number: u64, hash: KeyHash, table: usize) -> HistoryLookup {
+    pub fn lookup_before_change(
+        &self,
+        change_number: u64,
+        hash: KeyHash,
+        table: usize,
+    ) -> HistoryLookup {
         let state = self.state();
         let cleared = state.cleared_since(change_number);
         let end = cleared.map_or(u64::MAX, |cleared| cleared.number);
@@ -207,7 +212,7 @@ impl IndexHistory {
         start: u64,
         table: usize,
         hashes: (KeyHash, Option<KeyHash>),
-    ) -> (Option<Vec<Entry>>, Vec<(KeyHash, Location)>) {
+    ) -> (Option<Vec<HashIndexEntry>>, Vec<(KeyHash, Location)>) {
         let state = self.state();
         let cleared = state.cleared_since(start);
         let end = cleared.map_or(u64::MAX, |cleared| cleared.number);
@@ -261,7 +266,7 @@ mod tests {
     #[test]
     fn keys_with_the_same_hash_have_their_own_changes() {
         let hash = KeyHash::from_parts(TableNumber::FIRST, Tag::from_low_bits(7));
-        let index = Index::small();
+        let index = Index::new_small();
         let limits = Arc::new(Limits::with_memory_limit(1000));
         index.writer().insert(hash, location(1));
         let start = index.writer().begin_snapshot(1, &limits);
@@ -269,7 +274,7 @@ mod tests {
         let change = |old, new| {
             let old = Some(location(old));
             let new = Some(location(new));
-            index.writer().change(EntryChange { hash, old, new });
+            index.writer().apply_change(EntryChange { hash, old, new });
         };
         change(1, 2);
         index.writer().insert(hash, location(3));

@@ -47,7 +47,7 @@ impl AlignedBuckets {
         &self.slots[self.start..].as_chunks().0[..self.len()]
     }
 
-    pub fn bytes(&self) -> usize {
+    pub fn heap_bytes(&self) -> usize {
         size_of_val(&*self.slots)
     }
 }

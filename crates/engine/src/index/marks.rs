@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use super::array::{BucketArray, OccupiedSlot};
 use super::bucket::{Bucket, SLOTS};
-use super::{Entry, Index, KeyHash, Tag};
+use super::{HashIndexEntry, Index, KeyHash, Tag};
 use crate::ids::Location;
 use crate::reclaim::{Guard, pin};
 
@@ -36,7 +36,7 @@ impl SlotMarks {
         SlotMarks((0..buckets).map(|_| Default::default()).collect())
     }
 
-    pub fn bytes(&self) -> usize {
+    pub fn memory_usage(&self) -> usize {
         size_of_val(self) + size_of_val(&*self.0)
     }
 
@@ -79,7 +79,7 @@ impl BucketArray {
     }
 
     /// Returns the mark of the entry in the given slot.
-    pub fn mark(&self, guard: &Guard, slot: &OccupiedSlot<'_>) -> u8 {
+    pub fn get_mark(&self, guard: &Guard, slot: &OccupiedSlot<'_>) -> u8 {
         self.marks(guard).map_or(0, |marks| marks.get(self.number_of(slot.bucket), slot.slot))
     }
 
@@ -103,7 +103,7 @@ impl BucketArray {
             let view = bucket.load_slots();
             for slot in view.slots_with_tag(tag) {
                 let place = OccupiedSlot { bucket, slot };
-                let mark = self.mark(guard, &place);
+                let mark = self.get_mark(guard, &place);
                 let changed = change(mark);
                 if changed != mark {
                     self.set_mark(guard, &place, changed);
@@ -156,10 +156,15 @@ impl Index {
     /// Returns the mark of the key whose newest record is at `location`, or `None` if there is no
     /// such key.
     #[inline]
-    pub fn mark_at(&self, guard: &Guard, hash: KeyHash, location: Location) -> Option<u8> {
+    pub fn mark_for_location(
+        &self,
+        guard: &Guard,
+        hash: KeyHash,
+        location: Location,
+    ) -> Option<u8> {
         let array = self.table(hash.table()).bucket_array(guard)?;
-        let place = array.locate(Entry::new(hash.tag(), location))?;
-        Some(array.mark(guard, &place))
+        let place = array.locate(HashIndexEntry::new(hash.tag(), location))?;
+        Some(array.get_mark(guard, &place))
     }
 
     /// Maps every mark through the lookup table `mapping`, without taking a lock.

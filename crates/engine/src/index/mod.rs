@@ -66,7 +66,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use self::array::BucketArray;
 use self::displaced::DisplacedEntries;
 pub use self::displaced::{DisplacedEntry, DisplacementPauseGuard};
-pub use self::entry::Entry;
+pub use self::entry::HashIndexEntry;
 use self::hash::SHARED_BITS;
 pub use self::hash::{HashSeed, KeyHash, TableNumber, Tag};
 pub use self::history::HistoryLookup;
@@ -123,7 +123,7 @@ impl Index {
     }
 
     /// Creates an index with fewer tables, which uses little memory while it holds few keys.
-    pub fn small() -> Index {
+    pub fn new_small() -> Index {
         Index::with_shared_tables(SHARED_BITS)
     }
 
@@ -184,7 +184,7 @@ impl Index {
                 return Ok(None);
             }
             let mut failure = None;
-            for new in overlay.of(hash).filter_map(|change| change.new) {
+            for new in overlay.changes_for_hash(hash).filter_map(|change| change.new) {
                 match confirm(new) {
                     Ok(true) => return Ok(Some(new)),
                     Ok(false) => {}
@@ -244,7 +244,7 @@ impl Index {
     }
 
     fn holds(&self, guard: &Guard, hash: KeyHash, location: Location) -> bool {
-        self.table(hash.table()).contains(guard, Entry::new(hash.tag(), location))
+        self.table(hash.table()).contains(guard, HashIndexEntry::new(hash.tag(), location))
     }
 
     /// Waits for the current writer and locks the index for writing.
@@ -255,7 +255,7 @@ impl Index {
 
     /// Returns the entry at the zero-based `position`, or `None` if it is out of range. This
     /// takes time linear in the number of tables.
-    pub fn nth(&self, position: u64) -> Option<Entry> {
+    pub fn nth(&self, position: u64) -> Option<HashIndexEntry> {
         let counts = self.counts();
         let mut rest = usize::try_from(position).ok()?;
         for table in self.tables() {
@@ -282,20 +282,20 @@ impl Index {
 
     /// Returns the heap usage in bytes, excluding memory that awaits reclamation. This visits every
     /// table.
-    pub fn bytes(&self) -> u64 {
+    pub fn memory_usage(&self) -> u64 {
         let guard = pin();
-        let arrays: usize = self.tables.iter().map(|table| table.bytes(&guard)).sum();
+        let arrays: usize = self.tables.iter().map(|table| table.memory_usage(&guard)).sum();
         let directory = self.tables.len() * (size_of::<Table>() + size_of::<TableOccupancy>());
         (arrays + directory) as u64
     }
 
     /// Returns a consistent copy of one table's entries, approximately sorted by tag. Writers are
     /// blocked during the copy.
-    pub fn entries(&self, table: TableNumber) -> Vec<Entry> {
+    pub fn entries(&self, table: TableNumber) -> Vec<HashIndexEntry> {
         self.entries_under(&self.counts(), table)
     }
 
-    fn entries_under(&self, counts: &[TableOccupancy], table: TableNumber) -> Vec<Entry> {
+    fn entries_under(&self, counts: &[TableOccupancy], table: TableNumber) -> Vec<HashIndexEntry> {
         let live = counts[self.position(table)].live_entry_count();
         let mut entries = Vec::with_capacity(live);
         entries.extend(self.table(table).entries(&pin()));
@@ -307,7 +307,7 @@ impl Index {
     /// `change_number`. Search the hash tables before calling this. If the key has not changed
     /// since the snapshot, the result of that search applies.
     pub fn lookup_at_snapshot(&self, change_number: u64, hash: KeyHash) -> HistoryLookup {
-        self.history.lookup_since(change_number, hash, self.position(hash.table()))
+        self.history.lookup_before_change(change_number, hash, self.position(hash.table()))
     }
 
     /// Returns a table's entries for a snapshot taken before change number `start`. Writers are
@@ -319,7 +319,7 @@ impl Index {
         &self,
         start: u64,
         table: TableNumber,
-    ) -> (Vec<Entry>, Vec<(KeyHash, Location)>) {
+    ) -> (Vec<HashIndexEntry>, Vec<(KeyHash, Location)>) {
         let _counts = self.counts();
         let next = self.table_after(table).map(KeyHash::first_in_table);
         let hashes = (KeyHash::first_in_table(table), next);
@@ -338,7 +338,7 @@ impl Index {
     /// Ends a snapshot, which allows [`prune_history`](Index::prune_history) to free the entries
     /// kept only for it.
     pub fn end_snapshot(&self, snapshot: u64) {
-        self.history.end(snapshot);
+        self.history.end_snapshot(snapshot);
     }
 
     /// Frees up to `max_entries` history entries that no snapshot needs. Returns whether there may
@@ -352,7 +352,7 @@ impl Index {
     pub fn build_table(
         &self,
         table: TableNumber,
-        entries: impl ExactSizeIterator<Item = Entry>,
+        entries: impl ExactSizeIterator<Item = HashIndexEntry>,
     ) -> PrebuiltTable {
         PrebuiltTable {
             table,
@@ -389,7 +389,7 @@ impl Index {
 
     #[inline]
     fn sizing(&self, table: TableNumber) -> TableSizeSeries {
-        TableSizeSeries::of(table.clear_low_bits(self.shared_bits))
+        TableSizeSeries::for_table(table.clear_low_bits(self.shared_bits))
     }
 
     fn counts(&self) -> MutexGuard<'_, Box<[TableOccupancy]>> {
@@ -417,11 +417,11 @@ pub struct PrebuiltTable {
 /// The entries of an index before it was cleared.
 pub struct ClearedEntries<'g> {
     arrays: Vec<&'g BucketArray>,
-    displaced: Vec<Entry>,
+    displaced: Vec<HashIndexEntry>,
 }
 
 impl<'g> ClearedEntries<'g> {
-    pub fn into_entries(self) -> impl Iterator<Item = Entry> + 'g {
+    pub fn into_entries(self) -> impl Iterator<Item = HashIndexEntry> + 'g {
         self.arrays.into_iter().flat_map(|array| array.entries()).chain(self.displaced)
     }
 }
@@ -452,7 +452,7 @@ pub fn apply_and_publish_changes(
         writer.record_history(changes);
         count += changes.len();
         let overlay = Overlay::new(std::mem::take(changes), writer.index.counted());
-        writer.index.publish(overlay.behind(gate), &guard);
+        writer.index.publish(overlay.with_visibility_gate(gate), &guard);
     }
     gate.open();
     indexes.iter_mut().for_each(|(writer, _)| writer.apply_overlay(&guard));
@@ -493,7 +493,7 @@ impl<'a> IndexWriter<'a> {
 impl IndexWriter<'_> {
     /// Begins a snapshot of the index. Returns the number of the next change.
     pub fn begin_snapshot(&self, snapshot: u64, limits: &Arc<Limits>) -> u64 {
-        self.index.history.begin(snapshot, limits)
+        self.index.history.begin_snapshot(snapshot, limits)
     }
 
     /// Saves the previous entries for snapshots. This must be called before readers can see the
@@ -501,7 +501,7 @@ impl IndexWriter<'_> {
     #[inline]
     fn record_history(&self, changes: &[EntryChange]) {
         if self.index.history.is_recording() {
-            changes.iter().for_each(|change| self.index.history.note(*change));
+            changes.iter().for_each(|change| self.index.history.record_change(*change));
         }
     }
 
@@ -528,7 +528,11 @@ impl IndexWriter<'_> {
     #[inline]
     pub fn replace(&mut self, hash: KeyHash, old: Location, new: Location) -> bool {
         let tag = hash.tag();
-        self.replace_entry(hash.table(), Entry::new(tag, old), Entry::new(tag, new))
+        self.replace_entry(
+            hash.table(),
+            HashIndexEntry::new(tag, old),
+            HashIndexEntry::new(tag, new),
+        )
     }
 
     /// Removes the key whose record is at `location`. Returns `false` if no entry with the tag of
@@ -538,7 +542,7 @@ impl IndexWriter<'_> {
         if self.index.history.is_recording() && self.contains(hash, location) {
             self.record_history(&[EntryChange { hash, old: Some(location), new: None }]);
         }
-        self.remove_entry(hash.table(), Entry::new(hash.tag(), location))
+        self.remove_entry(hash.table(), HashIndexEntry::new(hash.tag(), location))
     }
 
     /// Replaces `old` with `new`. Returns `false` if `old` is not in the table.
@@ -546,12 +550,17 @@ impl IndexWriter<'_> {
     /// # Panics
     /// Panics if the tags differ.
     #[inline]
-    pub fn replace_entry(&mut self, table: TableNumber, old: Entry, new: Entry) -> bool {
+    pub fn replace_entry(
+        &mut self,
+        table: TableNumber,
+        old: HashIndexEntry,
+        new: HashIndexEntry,
+    ) -> bool {
         self.index.table(table).replace(&self.guard, old, new)
     }
 
     /// Removes `entry`. Returns `false` if it is not in the table.
-    pub fn remove_entry(&mut self, table: TableNumber, entry: Entry) -> bool {
+    pub fn remove_entry(&mut self, table: TableNumber, entry: HashIndexEntry) -> bool {
         let removed = self.remove_uncounted(table, entry);
         if removed {
             self.index.add_to_len(1_u64.wrapping_neg());
@@ -564,10 +573,10 @@ impl IndexWriter<'_> {
     /// # Panics
     /// Panics if the `old` location is not in the index.
     #[inline]
-    pub fn change(&mut self, change: EntryChange) {
+    pub fn apply_change(&mut self, change: EntryChange) {
         self.record_history(&[change]);
         self.apply_to_table(change);
-        self.index.add_to_len(change.added());
+        self.index.add_to_len(change.key_count_delta());
     }
 
     /// Applies changes to distinct keys, so that readers see all of them atomically.
@@ -576,7 +585,7 @@ impl IndexWriter<'_> {
     /// Panics if an `old` location is not in the index.
     pub fn apply_changes_atomically(&mut self, changes: Vec<EntryChange>) {
         if changes.len() < 2 {
-            return changes.into_iter().for_each(|change| self.change(change));
+            return changes.into_iter().for_each(|change| self.apply_change(change));
         }
         // The thread stays pinned throughout the update, so that no old location is reused before
         // the overlay is withdrawn.
@@ -606,7 +615,9 @@ impl IndexWriter<'_> {
         let EntryChange { hash, old, new } = change;
         let is_made = match (old, new) {
             (Some(old), Some(new)) => self.replace(hash, old, new),
-            (Some(old), None) => self.remove_uncounted(hash.table(), Entry::new(hash.tag(), old)),
+            (Some(old), None) => {
+                self.remove_uncounted(hash.table(), HashIndexEntry::new(hash.tag(), old))
+            }
             (None, Some(new)) => {
                 self.insert_uncounted(hash, new);
                 true
@@ -622,11 +633,11 @@ impl IndexWriter<'_> {
         let number = hash.table();
         let counts = &mut self.counts[index.position(number)];
         let sizing = index.sizing(number);
-        let entry = Entry::new(hash.tag(), location);
+        let entry = HashIndexEntry::new(hash.tag(), location);
         index.table(number).insert(counts, sizing, &mut self.guard, entry);
     }
 
-    fn remove_uncounted(&mut self, table: TableNumber, entry: Entry) -> bool {
+    fn remove_uncounted(&mut self, table: TableNumber, entry: HashIndexEntry) -> bool {
         let index = self.index;
         let counts = &mut self.counts[index.position(table)];
         let sizing = index.sizing(table);

@@ -51,7 +51,7 @@ pub struct EntryChange {
 
 impl EntryChange {
     /// Returns the change in the number of keys, with -1 represented as a wrapped `u64`.
-    pub fn added(self) -> u64 {
+    pub fn key_count_delta(self) -> u64 {
         u64::from(self.new.is_some()).wrapping_sub(u64::from(self.old.is_some()))
     }
 }
@@ -79,7 +79,7 @@ impl Overlay {
     }
 
     /// Hides the overlay from readers until `gate` is open.
-    pub fn behind(self, gate: &VisibilityGate) -> Overlay {
+    pub fn with_visibility_gate(self, gate: &VisibilityGate) -> Overlay {
         Overlay { gate: Some(gate.clone()), ..self }
     }
 
@@ -98,7 +98,7 @@ impl Overlay {
         for (place, change) in changes.iter().enumerate() {
             let vacant = search(&slots, change.hash).find(|slot| slots[*slot] == 0);
             slots[vacant.expect("half of the slots are vacant")] = place as u32 + 1;
-            len = len.wrapping_add(change.added());
+            len = len.wrapping_add(change.key_count_delta());
         }
         Overlay { changes: changes.into(), slots, len, gate: None, hides_all: false }
     }
@@ -112,7 +112,7 @@ impl Overlay {
     }
 
     /// Iterates over the changes to keys with `hash`.
-    pub fn of(&self, hash: KeyHash) -> impl Iterator<Item = &EntryChange> {
+    pub fn changes_for_hash(&self, hash: KeyHash) -> impl Iterator<Item = &EntryChange> {
         search(&self.slots, hash)
             .map_while(|slot| self.slots[slot].checked_sub(1))
             .map(|place| &self.changes[place as usize])
@@ -122,13 +122,13 @@ impl Overlay {
     /// Returns whether one of the changes supersedes the record at `location` for a key with
     /// `hash`.
     pub fn hides_entry(&self, hash: KeyHash, location: Location) -> bool {
-        self.of(hash).any(|change| change.old == Some(location))
+        self.changes_for_hash(hash).any(|change| change.old == Some(location))
     }
 
     /// Returns whether `location` holds the newest record of a key with `hash`, or `None` if the
     /// overlay does not affect the answer.
     pub fn contains(&self, hash: KeyHash, location: Location) -> Option<bool> {
-        let is_new = self.of(hash).any(|change| change.new == Some(location));
+        let is_new = self.changes_for_hash(hash).any(|change| change.new == Some(location));
         (is_new || self.hides_all || self.hides_entry(hash, location)).then_some(is_new)
     }
 }

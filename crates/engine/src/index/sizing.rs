@@ -44,7 +44,7 @@ pub struct TableSizeSeries {
 
 impl TableSizeSeries {
     /// Returns the sequence of sizes that hash table `number` goes through as it grows.
-    pub fn of(number: TableNumber) -> TableSizeSeries {
+    pub fn for_table(number: TableNumber) -> TableSizeSeries {
         TableSizeSeries { phase: number.get() as f64 / TableNumber::COUNT as f64 }
     }
 
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     fn some_tables() -> impl Iterator<Item = TableSizeSeries> {
-        TableNumber::all().step_by(97).map(TableSizeSeries::of)
+        TableNumber::all().step_by(97).map(TableSizeSeries::for_table)
     }
 
     #[test]
@@ -116,8 +116,9 @@ mod tests {
     #[test]
     fn the_tables_together_are_three_quarters_full_at_any_number_of_keys() {
         for keys in [250, 271, 300, 333, 1_000, 1_111, 3_000, 3_333] {
-            let all: usize =
-                TableNumber::all().map(|n| TableSizeSeries::of(n).bucket_count_for(keys)).sum();
+            let all: usize = TableNumber::all()
+                .map(|n| TableSizeSeries::for_table(n).bucket_count_for(keys))
+                .sum();
             let bytes_a_key = (all * 64) as f64 / (keys * TableNumber::COUNT) as f64;
             assert!((10.3..10.9).contains(&bytes_a_key), "{bytes_a_key} at {keys} a table");
         }

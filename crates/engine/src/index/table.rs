@@ -19,7 +19,7 @@
 
 use super::array::BucketArray;
 use super::bucket::VacantSlotState;
-use super::entry::Entry;
+use super::entry::HashIndexEntry;
 use super::hash::Tag;
 use super::sizing::{TableSizeSeries, capacity, is_sparse};
 use crate::ids::Location;
@@ -54,8 +54,8 @@ impl Table {
         Table { array: RcuCell::empty() }
     }
 
-    pub fn bytes(&self, guard: &Guard) -> usize {
-        self.array.load(guard).map_or(0, |array| array.bytes(guard))
+    pub fn memory_usage(&self, guard: &Guard) -> usize {
+        self.array.load(guard).map_or(0, |array| array.memory_usage(guard))
     }
 
     #[inline]
@@ -85,13 +85,16 @@ impl Table {
 
     /// Returns whether the table contains `entry`, matching both its tag and its location.
     #[inline]
-    pub fn contains(&self, guard: &Guard, entry: Entry) -> bool {
+    pub fn contains(&self, guard: &Guard, entry: HashIndexEntry) -> bool {
         self.array.load(guard).is_some_and(|array| array.locate(entry).is_some())
     }
 
     /// Iterates over all entries in approximate tag order. The result is only consistent if no
     /// writer is active.
-    pub fn entries<'g>(&'g self, guard: &'g Guard) -> impl Iterator<Item = Entry> + use<'g> {
+    pub fn entries<'g>(
+        &'g self,
+        guard: &'g Guard,
+    ) -> impl Iterator<Item = HashIndexEntry> + use<'g> {
         self.array.load(guard).into_iter().flat_map(BucketArray::entries)
     }
 
@@ -102,7 +105,7 @@ impl Table {
         counts: &mut TableOccupancy,
         sizing: TableSizeSeries,
         guard: &mut Guard,
-        entry: Entry,
+        entry: HashIndexEntry,
     ) {
         debug_assert!(!self.contains(guard, entry));
         let used = counts.live_entry_count() + counts.deleted();
@@ -123,7 +126,7 @@ impl Table {
     /// Replaces `old` with `new`, which must have the same tag. Returns `false` if `old` is not in
     /// the table.
     #[inline]
-    pub fn replace(&self, guard: &Guard, old: Entry, new: Entry) -> bool {
+    pub fn replace(&self, guard: &Guard, old: HashIndexEntry, new: HashIndexEntry) -> bool {
         assert_eq!(old.tag(), new.tag(), "an entry of another key would not be found there");
         debug_assert!(old == new || !self.contains(guard, new));
         let place = self.array.load(guard).and_then(|array| array.locate(old));
@@ -136,7 +139,7 @@ impl Table {
         counts: &mut TableOccupancy,
         sizing: TableSizeSeries,
         guard: &mut Guard,
-        entry: Entry,
+        entry: HashIndexEntry,
     ) -> bool {
         let Some(array) = self.array.load(guard) else { return false };
         let Some(place) = array.locate(entry) else { return false };
@@ -158,7 +161,7 @@ impl Table {
     /// Builds the smallest array that holds `entries`, or returns `None` if there are none.
     pub fn build_array(
         sizing: TableSizeSeries,
-        entries: impl ExactSizeIterator<Item = Entry>,
+        entries: impl ExactSizeIterator<Item = HashIndexEntry>,
     ) -> Option<BucketArray> {
         let announced = entries.len();
         (announced > 0).then(|| {
@@ -197,13 +200,13 @@ impl Table {
 
     /// Checks the invariants.
     #[cfg(test)]
-    pub fn check(&self, counts: &TableOccupancy, guard: &Guard) {
-        let mut entries: Vec<u64> = self.entries(guard).map(Entry::to_bits).collect();
+    pub fn assert_invariants(&self, counts: &TableOccupancy, guard: &Guard) {
+        let mut entries: Vec<u64> = self.entries(guard).map(HashIndexEntry::to_bits).collect();
         entries.sort_unstable();
         assert!(entries.is_sorted_by(|a, b| a < b), "an entry is there twice");
         assert_eq!(entries.len(), counts.live_entry_count());
         let Some(array) = self.array.load(guard) else { return };
-        assert_eq!(array.check(), counts.deleted());
+        assert_eq!(array.assert_invariants(), counts.deleted());
         assert!(counts.live_entry_count() + counts.deleted() <= capacity(array.bucket_count()));
     }
 

@@ -30,7 +30,7 @@ fn check(index: &Index) {
     let counts = index.counts();
     let guard = pin();
     for number in TableNumber::all() {
-        index.table(number).check(&counts[number.get()], &guard);
+        index.table(number).assert_invariants(&counts[number.get()], &guard);
     }
     assert_eq!(
         index.len(),
@@ -47,7 +47,7 @@ fn an_empty_index_finds_nothing_and_has_no_arrays() {
     assert!(!index.writer().remove(hash(0, 0), location(0)));
     assert!(!index.writer().replace(hash(0, 0), location(0), location(1)));
     assert!(index.entries(hash(9, 0).table()).is_empty());
-    assert!(index.bytes() <= 16 * Index::TABLES as u64);
+    assert!(index.memory_usage() <= 16 * Index::TABLES as u64);
 }
 
 #[test]
@@ -172,16 +172,16 @@ fn more_keys_than_any_bucket_holds_may_share_a_tag() {
 fn an_emptied_index_gives_its_memory_back() {
     let index = Index::new();
     let seed = HashSeed(3);
-    let key = |number: u64| KeyHash::of(seed, &number.to_le_bytes());
+    let key = |number: u64| KeyHash::for_key(seed, &number.to_le_bytes());
     let keys = 400_000;
     (0..keys).for_each(|number| index.writer().insert(key(number), location(number)));
-    assert!(index.bytes() > 8 * keys);
+    assert!(index.memory_usage() > 8 * keys);
     check(&index);
     for number in 0..keys {
         assert!(index.writer().remove(key(number), location(number)));
     }
     check(&index);
-    assert!(index.bytes() < 300 * Index::TABLES as u64);
+    assert!(index.memory_usage() < 300 * Index::TABLES as u64);
 }
 
 #[test]
@@ -189,13 +189,13 @@ fn steady_replacement_of_keys_does_not_grow_the_index() {
     let index = Index::new();
     let key = |number: u64| hash(3, number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40);
     (0..500).for_each(|number| index.writer().insert(key(number), location(number)));
-    let before = index.bytes();
+    let before = index.memory_usage();
     for number in 0..50_000 {
         assert!(index.writer().remove(key(number), location(number)));
         index.writer().insert(key(number + 500), location(number + 500));
     }
     check(&index);
-    assert!(index.bytes() <= before * 5 / 4 + 64);
+    assert!(index.memory_usage() <= before * 5 / 4 + 64);
 }
 
 #[test]
@@ -242,17 +242,17 @@ fn an_entry_is_not_replaced_by_that_of_another_tag() {
     let index = Index::new();
     let key = hash(2, 2);
     index.writer().insert(key, location(0));
-    let old = Entry::new(key.tag(), location(0));
-    let new = Entry::new(hash(2, 3).tag(), location(0));
+    let old = HashIndexEntry::new(key.tag(), location(0));
+    let new = HashIndexEntry::new(hash(2, 3).tag(), location(0));
     index.writer().replace_entry(key.table(), old, new);
 }
 
 #[test]
 fn a_small_index_holds_many_keys_and_is_cleared() {
-    let index = Index::small();
+    let index = Index::new_small();
     let seed = HashSeed(3);
-    let hash = |number: u64| KeyHash::of(seed, &number.to_le_bytes());
-    assert!(index.bytes() < 2048);
+    let hash = |number: u64| KeyHash::for_key(seed, &number.to_le_bytes());
+    assert!(index.memory_usage() < 2048);
     for number in 0..20_000 {
         index.writer().insert(hash(number), location(number));
     }
@@ -274,7 +274,7 @@ fn a_small_index_holds_many_keys_and_is_cleared() {
 #[test]
 fn changes_of_two_indexes_are_made_together() {
     let one = Index::new();
-    let two = Index::small();
+    let two = Index::new_small();
     let key = hash(7, 3);
     one.writer().insert(key, location(1));
     let mut first = one.writer();

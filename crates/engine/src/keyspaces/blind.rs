@@ -33,7 +33,9 @@ use super::key_index::KeyIndex;
 use super::{KeyspaceState, Keyspaces};
 use crate::error::{Error, Result};
 use crate::ids::Location;
-use crate::index::{DisplacedEntry, DisplacementPauseGuard, Entry, Index, KeyHash, TableNumber};
+use crate::index::{
+    DisplacedEntry, DisplacementPauseGuard, HashIndexEntry, Index, KeyHash, TableNumber,
+};
 use crate::log::misses::DiskWaitPolicy;
 use crate::log::read_ahead::ReadAhead;
 use crate::log::{Segment, Segments};
@@ -68,15 +70,18 @@ pub struct DisplacedEntryBacklog {
 impl DisplacedEntryBacklog {
     /// Returns the memory limit, in bytes, for index entries that blind writes have displaced.
     /// Writes that are already in flight may push the usage above it.
-    pub fn limit(segments: &Segments) -> u64 {
+    pub fn memory_limit(segments: &Segments) -> u64 {
         (segments.memory.bytes() / SHARE_OF_BUDGET).max(MIN_BACKLOG_BYTES)
     }
 
     /// Returns an upper bound in bytes on the memory that displaced entries can use under the
     /// current budget.
     pub fn max_bytes(&self, segments: &Segments) -> u64 {
-        let more =
-            if segments.memory.is_exceeded() { DisplacedEntryBacklog::limit(segments) } else { 0 };
+        let more = if segments.memory.is_exceeded() {
+            DisplacedEntryBacklog::memory_limit(segments)
+        } else {
+            0
+        };
         self.bytes.load(Ordering::Relaxed) + more
     }
 
@@ -87,11 +92,11 @@ impl DisplacedEntryBacklog {
     /// Returns whether enough displaced index entries have accumulated to start verifying them. The
     /// threshold is below the limit, to leave room for writes that arrive during the verification.
     pub fn needs_verification(&self, segments: &Segments) -> bool {
-        self.bytes.load(Ordering::Relaxed) >= DisplacedEntryBacklog::limit(segments) / 4 * 3
+        self.bytes.load(Ordering::Relaxed) >= DisplacedEntryBacklog::memory_limit(segments) / 4 * 3
     }
 
     pub fn is_full(&self, segments: &Segments) -> bool {
-        self.bytes.load(Ordering::Relaxed) >= DisplacedEntryBacklog::limit(segments)
+        self.bytes.load(Ordering::Relaxed) >= DisplacedEntryBacklog::memory_limit(segments)
     }
 }
 
@@ -167,7 +172,7 @@ pub fn verify_blind_writes_if_due(segments: &Segments, keyspaces: &Keyspaces) {
 
 /// Verifies the index entries that blind writes have displaced in one keyspace. See
 /// [`verify_all_blind_writes`].
-pub fn verify_keyspace(segments: &Segments, keyspace: &KeyspaceState) -> Result<()> {
+pub fn verify_keyspace_blind_writes(segments: &Segments, keyspace: &KeyspaceState) -> Result<()> {
     verify(segments, [keyspace].into_iter(), |_| true)
 }
 
@@ -191,13 +196,13 @@ fn verify_before(
 /// A blind write replaces an index entry without reading its record. This function suspends such
 /// writes, and verifies the entries that they have replaced so far. Unreadable records are treated
 /// as stale while the guard is held.
-pub fn complete<'k>(
+pub fn keep_index_complete<'k>(
     segments: &Segments,
     keyspace: &'k KeyspaceState,
 ) -> Option<DisplacementPauseGuard<'k>> {
     let KeyIndex::Hashed(index) = &keyspace.index else { return None };
     let pause = index.pause_displacement();
-    let _ = verify_keyspace(segments, keyspace);
+    let _ = verify_keyspace_blind_writes(segments, keyspace);
     Some(pause)
 }
 
@@ -205,7 +210,7 @@ pub fn complete<'k>(
 /// necessary.
 pub fn len(segments: &Segments, keyspace: &KeyspaceState) -> u64 {
     keyspace.index.exact_len().unwrap_or_else(|| {
-        let _pause = complete(segments, keyspace);
+        let _pause = keep_index_complete(segments, keyspace);
         keyspace.index.len()
     })
 }
@@ -254,7 +259,7 @@ impl<'a> RewriteGuard<'a> {
             return Ok(());
         }
         let end = offset + (segments.memory.bytes() / CHUNK_BUDGET_DIVISOR).max(MIN_CHUNK_BYTES);
-        let is_last = end >= segment.end() || !segments.memory.is_exceeded();
+        let is_last = end >= segment.end_offset() || !segments.memory.is_exceeded();
         let end = if is_last { u64::MAX } else { end };
         segment.set_rewrite_end(end);
         verify_before(segments, keyspaces, segment, end)?;
@@ -276,7 +281,7 @@ fn verify<'k>(
     keyspaces: impl Iterator<Item = &'k KeyspaceState>,
     is_wanted: impl Fn(Location) -> bool,
 ) -> Result<()> {
-    let mut all: Vec<(&Index, TableNumber, Entry)> = Vec::new();
+    let mut all: Vec<(&Index, TableNumber, HashIndexEntry)> = Vec::new();
     for keyspace in keyspaces {
         let KeyIndex::Hashed(index) = &keyspace.index else { continue };
         index.for_each_displaced_entry(|table, entry| {
@@ -299,7 +304,7 @@ fn verify_entry(
     segments: &Segments,
     index: &Index,
     table: TableNumber,
-    entry: Entry,
+    entry: HashIndexEntry,
 ) -> Result<()> {
     let guard = pin();
     // Another thread may already have verified the entry, in which case its segment may be gone.

@@ -177,12 +177,12 @@ impl Catalog {
 
     /// Returns whether the list of removed ranges is below its size limit.
     pub fn can_record_range_removal(&self) -> bool {
-        self.removed_ranges.length() < MAX_REMOVED_RANGES_LENGTH
+        self.removed_ranges.encoded_length() < MAX_REMOVED_RANGES_LENGTH
     }
 
     /// Returns the key ranges that have been removed from a keyspace.
     pub fn removed_ranges(&self, number: KeyspaceNumber) -> RemovedRanges {
-        self.removed_ranges.of(number)
+        self.removed_ranges.ranges_for_keyspace(number)
     }
 
     /// Returns the total number of range removals ever made, across all keyspaces.

@@ -103,10 +103,10 @@ impl KeyIndex {
     }
 
     /// Returns the heap usage of the index in bytes.
-    pub fn bytes(&self) -> u64 {
+    pub fn memory_usage(&self) -> u64 {
         match self {
-            KeyIndex::Hashed(index) => index.bytes(),
-            KeyIndex::Ordered(tree) => tree.bytes() as u64,
+            KeyIndex::Hashed(index) => index.memory_usage(),
+            KeyIndex::Ordered(tree) => tree.memory_usage() as u64,
         }
     }
 
@@ -114,7 +114,7 @@ impl KeyIndex {
     pub fn lock(&self) -> IndexLock<'_> {
         match self {
             KeyIndex::Hashed(index) => IndexLock::Hashed(index.writer()),
-            KeyIndex::Ordered(tree) => IndexLock::Ordered(tree.batch()),
+            KeyIndex::Ordered(tree) => IndexLock::Ordered(tree.begin_batch()),
         }
     }
 
@@ -132,7 +132,7 @@ impl KeyIndex {
         match self {
             KeyIndex::Hashed(index) => index.writer().insert(hash, target.location),
             KeyIndex::Ordered(tree) => {
-                let mut batch = tree.batch();
+                let mut batch = tree.begin_batch();
                 batch.insert(key, target, records)?;
                 batch.commit();
             }
@@ -199,11 +199,11 @@ impl KeyIndex {
                 let guard = pin();
                 // Take the writer lock to wait until any batch in progress has been fully
                 // published.
-                let lock = tree.batch();
+                let lock = tree.begin_batch();
                 let view = tree.view(&guard);
                 drop(lock);
                 let mut locations = Vec::with_capacity(view.len() as usize);
-                locations.extend(view.cursor(0));
+                locations.extend(view.cursor_at_rank(0));
                 locations
             }
         }

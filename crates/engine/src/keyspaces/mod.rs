@@ -64,7 +64,7 @@ impl KeyspaceState {
             KeyspaceKind::Hashed if number == KeyspaceNumber::DEFAULT => {
                 KeyIndex::Hashed(Index::new())
             }
-            KeyspaceKind::Hashed => KeyIndex::Hashed(Index::small()),
+            KeyspaceKind::Hashed => KeyIndex::Hashed(Index::new_small()),
             KeyspaceKind::Ordered => KeyIndex::Ordered(Tree::new()),
         };
         KeyspaceState {
@@ -73,7 +73,7 @@ impl KeyspaceState {
             index,
             cold_records: ColdRecordDetector::default(),
             removed: AtomicU64::new(entry.removed.0),
-            last_in_ranges: AtomicU64::new(removed_ranges.last().0),
+            last_in_ranges: AtomicU64::new(removed_ranges.max_invalidated_sequence().0),
             removed_ranges: RwLock::new(removed_ranges),
         }
     }
@@ -98,7 +98,7 @@ impl KeyspaceState {
     /// Replaces the list of removed ranges. The caller must hold the index lock and remove the
     /// affected keys from the index.
     pub fn set_removed_ranges(&self, ranges: RemovedRanges) {
-        let last = ranges.last();
+        let last = ranges.max_invalidated_sequence();
         *self.removed_ranges.write().unwrap_or_else(PoisonError::into_inner) = ranges;
         self.last_in_ranges.store(last.0, Ordering::Release);
     }
@@ -116,13 +116,13 @@ impl KeyspaceState {
     ) -> Result<Vec<Location>, R::Error> {
         let KeyIndex::Ordered(tree) = &self.index else { return Ok(Vec::new()) };
         let spans: Vec<KeySpan> =
-            self.with_removed_ranges(|ranges| ranges.after(removals).collect());
+            self.with_removed_ranges(|ranges| ranges.ranges_removed_after(removals).collect());
         let mut locations = Vec::new();
         for span in spans {
-            let mut batch = tree.batch();
+            let mut batch = tree.begin_batch();
             let ranks = batch.view().rank_range(span.bounds(), records)?;
             let removed = (ranks.end - ranks.start) as usize;
-            locations.extend(batch.view().cursor(ranks.start).take(removed));
+            locations.extend(batch.view().cursor_at_rank(ranks.start).take(removed));
             batch.remove_range(span.bounds(), records)?;
             batch.commit();
         }
@@ -147,16 +147,16 @@ impl KeyspaceState {
                     // key. A blind write may have displaced another key's entry, so verify the
                     // displaced entries first.
                     drop(writer);
-                    let _ = blind::verify_keyspace(segments, self);
+                    let _ = blind::verify_keyspace_blind_writes(segments, self);
                     writer = index.writer();
                 }
                 remove();
                 Box::new(writer.clear(guard).into_entries().map(|entry| entry.location()))
             }
             KeyIndex::Ordered(tree) => {
-                let mut batch = tree.batch();
+                let mut batch = tree.begin_batch();
                 remove();
-                let before = tree.view(guard).cursor(0);
+                let before = tree.view(guard).cursor_at_rank(0);
                 batch.clear();
                 batch.commit();
                 Box::new(before)
@@ -259,7 +259,7 @@ impl Keyspaces {
 
     /// Returns the total memory usage of all indexes in bytes.
     pub fn index_bytes(&self) -> u64 {
-        self.all().iter().map(|keyspace| keyspace.index.bytes()).sum()
+        self.all().iter().map(|keyspace| keyspace.index.memory_usage()).sum()
     }
 
     /// Frees ordered index nodes that no reader needs any more. Writes normally free such nodes,
@@ -283,7 +283,8 @@ impl Keyspaces {
         for keyspace in self.all() {
             let KeyIndex::Ordered(tree) = &keyspace.index else { continue };
             loop {
-                let has_more = tree.collect(FREED) | tree.defragment(MOVED, max_unused_percent);
+                let has_more =
+                    tree.free_obsolete_nodes(FREED) | tree.defragment(MOVED, max_unused_percent);
                 if !has_more || steps == STEPS {
                     break;
                 }

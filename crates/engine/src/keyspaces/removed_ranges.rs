@@ -130,12 +130,12 @@ impl RemovedRanges {
     }
 
     /// Returns the highest sequence number that any of the ranges invalidates.
-    pub fn last(&self) -> Sequence {
+    pub fn max_invalidated_sequence(&self) -> Sequence {
         self.0.values().map(|range| range.last).max().unwrap_or(Sequence(0))
     }
 
     /// Iterates over the ranges that were removed after removal number `removal_number`.
-    pub fn after(&self, removal_number: u64) -> impl Iterator<Item = KeySpan> {
+    pub fn ranges_removed_after(&self, removal_number: u64) -> impl Iterator<Item = KeySpan> {
         let ranges = self.0.iter().filter(move |(_, range)| range.number > removal_number);
         ranges.map(|(start, range)| KeySpan { start: start.clone(), end: range.end.clone() })
     }
@@ -186,7 +186,7 @@ impl RemovedRangesByKeyspace {
         self.removals
     }
 
-    pub fn of(&self, keyspace: KeyspaceNumber) -> RemovedRanges {
+    pub fn ranges_for_keyspace(&self, keyspace: KeyspaceNumber) -> RemovedRanges {
         self.by_keyspace.get(&keyspace).cloned().unwrap_or_default()
     }
 
@@ -217,7 +217,7 @@ impl RemovedRangesByKeyspace {
     }
 
     /// Returns the number of bytes that the ranges occupy in the manifest.
-    pub fn length(&self) -> usize {
+    pub fn encoded_length(&self) -> usize {
         let length = |(_, start, range): (_, &Vec<u8>, &RemovedRange)| {
             ENTRY_LENGTH + start.len() + range.end.as_ref().map_or(0, Vec::len)
         };
@@ -298,23 +298,29 @@ mod tests {
         let mut all = RemovedRangesByKeyspace::default();
         for day in 10..30 {
             let next = span(&format!("{day}/"), &format!("{day}0"));
-            let next = all.of(ONE).merge_with_neighbors(next, |_| Ok::<_, ()>(false)).unwrap();
+            let next = all
+                .ranges_for_keyspace(ONE)
+                .merge_with_neighbors(next, |_| Ok::<_, ()>(false))
+                .unwrap();
             all.add(ONE, &next, Sequence(day));
         }
-        assert_eq!(all.of(ONE).after(0).collect::<Vec<_>>(), [span("10/", "290")]);
+        assert_eq!(
+            all.ranges_for_keyspace(ONE).ranges_removed_after(0).collect::<Vec<_>>(),
+            [span("10/", "290")]
+        );
         // A live key between two ranges prevents them from being merged.
         let next = all
-            .of(ONE)
+            .ranges_for_keyspace(ONE)
             .merge_with_neighbors(span("31/", "310"), |gap| Ok::<_, ()>(gap.contains(b"30")));
         assert_eq!(next, Ok(span("31/", "310")));
         let next = all
-            .of(ONE)
+            .ranges_for_keyspace(ONE)
             .merge_with_neighbors(span("00/", "000"), |gap| Ok::<_, ()>(gap.contains(b"30")));
         assert_eq!(next, Ok(span("00/", "290")));
         // A removed range also cannot be merged if a key has been written into it since it was
         // removed.
         let next = all
-            .of(ONE)
+            .ranges_for_keyspace(ONE)
             .merge_with_neighbors(span("31/", "310"), |added| Ok::<_, ()>(added.contains(b"12/")));
         assert_eq!(next, Ok(span("31/", "310")));
     }
@@ -325,9 +331,12 @@ mod tests {
         all.add(ONE, &span("a", "b"), Sequence(5));
         all.add(ONE, &span("c", "d"), Sequence(9));
         all.retain(|last| last >= Sequence(7));
-        assert_eq!(all.of(ONE).after(0).collect::<Vec<_>>(), [span("c", "d")]);
+        assert_eq!(
+            all.ranges_for_keyspace(ONE).ranges_removed_after(0).collect::<Vec<_>>(),
+            [span("c", "d")]
+        );
         all.clear(ONE);
-        assert_eq!((all.length(), all.removal_count()), (0, 2));
+        assert_eq!((all.encoded_length(), all.removal_count()), (0, 2));
     }
 
     proptest! {
@@ -349,13 +358,13 @@ mod tests {
             }
             let mut bytes = Vec::new();
             all.encode(&mut bytes);
-            prop_assert_eq!(bytes.len(), 12 + all.length());
+            prop_assert_eq!(bytes.len(), 12 + all.encoded_length());
             let decoded = RemovedRangesByKeyspace::decode(&bytes);
             prop_assert_eq!(decoded.as_ref(), Ok(&all));
             for length in 0..bytes.len() {
                 prop_assert!(RemovedRangesByKeyspace::decode(&bytes[..length]).is_err());
             }
-            let ranges = all.of(ONE);
+            let ranges = all.ranges_for_keyspace(ONE);
             for key in ["a", "aa", "ab", "add", "b", "ba", "c", "cd", "d", "dd", "ddd", "e"] {
                 let key = key.as_bytes();
                 let containing = added.iter().filter(|(span, _)| span.contains(key));

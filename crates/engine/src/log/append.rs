@@ -11,7 +11,7 @@ use crate::error::{Error, Result};
 use crate::fence::WriteFence;
 use crate::ids::{ALIGNMENT, KeyspaceNumber, Sequence, ShardId, UnixMillis, ValueTag};
 use crate::limits::{MAX_BATCH_BYTES, MAX_SEGMENT_SIZE};
-use crate::log::commit::{Change, CommitGroup};
+use crate::log::commit::{CommitGroup, RecordIndexUpdate};
 use crate::log::in_flight::InFlightWrites;
 use crate::log::reserve::SpaceClaim;
 use crate::log::segment::{HEADER_LENGTH, Segment};
@@ -141,7 +141,7 @@ impl ActiveSegment {
     /// Prepares to append at the current end of `segment`.
     pub fn new(segment: Arc<Segment>) -> ActiveSegment {
         let file = segment.file();
-        let offset = segment.end();
+        let offset = segment.end_offset();
         let allocated = file.length();
         ActiveSegment { segment, file, offset, allocated, claim: SpaceClaim::Growth }
     }
@@ -162,7 +162,11 @@ impl ActiveSegment {
     /// appear later, or the store is fenced against further writes.
     pub fn write(&mut self, records: &[u8], fence: &WriteFence) -> Result<()> {
         debug_assert!(!self.segment.is_sealed(), "a sealed segment is never written");
-        debug_assert_eq!(self.offset, self.segment.end(), "bytes below the end never change");
+        debug_assert_eq!(
+            self.offset,
+            self.segment.end_offset(),
+            "bytes below the end never change"
+        );
         debug_assert!((records.len() as u64).is_multiple_of(ALIGNMENT));
         if let Err(error) = self.file.append_at(self.offset, records) {
             let error = Error::io("write", &self.segment.path, error);
@@ -248,7 +252,7 @@ pub struct Appender {
     /// clearing a keyspace.
     pub keyspace_changes: u64,
     /// The index changes for the most recently appended batch.
-    pub changes: Vec<Change>,
+    pub changes: Vec<RecordIndexUpdate>,
     /// Batches waiting for a sync.
     pub gathered: CommitGroup,
     /// Whether a thread is currently leading a group commit and will check `gathered` again.
@@ -324,7 +328,7 @@ impl Appender {
         let start = active.offset;
         let mut sequence = self.next_sequence;
         let mut offset = start;
-        let synced = segment.synced();
+        let synced = segment.synced_offset();
         self.scratch.clear();
         for (number, draft) in drafts.iter().enumerate() {
             let last = number + 1 == drafts.len();

@@ -29,7 +29,7 @@ const PANICKED: &str = "the thread that committed it panicked";
 
 /// The index update for one appended record.
 #[derive(Clone, Copy, Debug)]
-pub struct Change {
+pub struct RecordIndexUpdate {
     pub keyspace: KeyspaceNumber,
     pub hash: KeyHash,
     pub location: Location,
@@ -46,7 +46,7 @@ pub struct Change {
     pub is_blind: bool,
 }
 
-impl Change {
+impl RecordIndexUpdate {
     pub fn target(&self) -> Target {
         Target { location: self.location, content: self.content }
     }
@@ -55,7 +55,7 @@ impl Change {
 /// A batch waiting for a sync.
 pub struct UnsyncedBatch {
     /// The changes to apply after the sync, each with its key.
-    pub changes: Vec<(Box<[u8]>, Change)>,
+    pub changes: Vec<(Box<[u8]>, RecordIndexUpdate)>,
     /// Guards that keep compaction from moving the existing values that this batch refers to, until
     /// the batch is applied.
     #[expect(dead_code, reason = "held, not read")]
@@ -202,7 +202,7 @@ pub struct CommitDelay {
 
 impl CommitDelay {
     /// Records the number of pending batches.
-    pub fn record_arrival(&self, pending: usize) {
+    pub fn record_pending_batch_count(&self, pending: usize) {
         self.pending.store(pending, Ordering::Relaxed);
     }
 

@@ -56,7 +56,7 @@ impl LogEnd {
 
     /// Returns the number of bytes written by appends and compaction since the store was opened.
     /// This locks the appender.
-    pub fn written(&self) -> u64 {
+    pub fn total_bytes_written(&self) -> u64 {
         self.appended_bytes() + self.compacted.load(Ordering::Relaxed)
     }
 }

@@ -48,12 +48,19 @@ impl InFlightWrites {
     }
 
     /// Returns whether any key with an in-flight write in `keyspace` satisfies `is_wanted`.
-    pub fn any(&self, keyspace: KeyspaceNumber, is_wanted: impl Fn(&[u8]) -> bool) -> bool {
+    pub fn any_key_matches(
+        &self,
+        keyspace: KeyspaceNumber,
+        is_wanted: impl Fn(&[u8]) -> bool,
+    ) -> bool {
         self.keys(keyspace).is_some_and(|keys| keys.keys().any(|key| is_wanted(key)))
     }
 
     /// Iterates over the in-flight writes of a keyspace in arbitrary order.
-    pub fn of(&self, keyspace: KeyspaceNumber) -> impl Iterator<Item = (&[u8], InFlightWrite)> {
+    pub fn iter_keyspace(
+        &self,
+        keyspace: KeyspaceNumber,
+    ) -> impl Iterator<Item = (&[u8], InFlightWrite)> {
         self.keys(keyspace).into_iter().flatten().map(|(key, effect)| (&**key, *effect))
     }
 
@@ -63,7 +70,8 @@ impl InFlightWrites {
         other: &'a InFlightWrites,
         keyspace: KeyspaceNumber,
     ) -> BTreeSet<&'a [u8]> {
-        let keys = self.of(keyspace).chain(other.of(keyspace)).map(|(key, _)| key);
+        let keys =
+            self.iter_keyspace(keyspace).chain(other.iter_keyspace(keyspace)).map(|(key, _)| key);
         keys.filter(|key| self.get(keyspace, key) != other.get(keyspace, key)).collect()
     }
 

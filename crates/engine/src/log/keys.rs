@@ -27,7 +27,7 @@ impl KeySource for LogKeyReader<'_> {
 
     fn with_key<T>(&self, location: Location, read: impl Fn(&[u8]) -> T) -> Result<T> {
         let segment = self.segment(location);
-        segment.key(self.guard, location.offset(), &read).or_else(|error| {
+        segment.with_key(self.guard, location.offset(), &read).or_else(|error| {
             Ok(read(&segment.corrupt.recovered_key_or_error(location.offset(), error)?))
         })
     }

@@ -119,7 +119,7 @@ impl MemoryBudget {
     pub fn update_for_log_size(&self, log_bytes: u64) {
         let mut size = self.size.lock().unwrap_or_else(PoisonError::into_inner);
         let CacheSize { capacity, peak } = &mut *size;
-        let used = self.cache.get().map_or(0, RecordCache::bytes);
+        let used = self.cache.get().map_or(0, RecordCache::memory_usage);
         *peak = used.max(*peak);
         let budget = self.bytes();
         let largest = budget / 3 * 2;
@@ -177,11 +177,11 @@ mod tests {
         let cache = budget.cache().unwrap();
         (0..5000)
             .for_each(|it| cache.insert(RecordCacheKey::new(SegmentId(it), 0), [0; 4000].into()));
-        let full = cache.bytes();
+        let full = cache.memory_usage();
         let after = |megabytes| {
             budget.set(megabytes * MB);
             budget.update_for_log_size(1000 * MB);
-            cache.bytes()
+            cache.memory_usage()
         };
         assert_eq!([after(25), after(23)], [full, 0]);
     }
@@ -198,7 +198,7 @@ mod tests {
         let after = |megabytes| {
             budget.set(megabytes * MB);
             budget.update_for_log_size(1000 * MB);
-            cache.records()
+            cache.record_count()
         };
         assert_eq!([after(15), after(9)], [100, 0]);
     }

@@ -53,7 +53,7 @@ impl DiskWaitPolicy {
     /// Runs `read` with this mode applied to the current thread's reads. `read` must not write to a
     /// store.
     #[inline(always)]
-    pub fn during<T>(self, read: impl FnOnce() -> T) -> T {
+    pub fn run_with_policy<T>(self, read: impl FnOnce() -> T) -> T {
         let _restored = (self == DiskWaitPolicy::Refused).then(|| Restored(WAITING.replace(self)));
         read()
     }
@@ -150,7 +150,7 @@ impl Miss {
         let offset = self.location.offset();
         let Some(segment) = self.segment(segments, &guard) else { return };
         match self.need {
-            FetchScope::Record => segment.load(&guard, offset),
+            FetchScope::Record => segment.load_into_caches(&guard, offset),
             FetchScope::Range => segment.page_in(&guard, offset),
             FetchScope::Neighbours => {
                 let start = offset.saturating_sub(NEIGHBOURHOOD);
@@ -259,7 +259,7 @@ impl CacheMisses {
             let answers = std::mem::take(&mut wanted).into_iter();
             for (((segment, read), miss), bytes) in answers.zip(segments.disk.read_directly(&reads))
             {
-                match bytes.map(|bytes| segment.keep(read.offset, &bytes)) {
+                match bytes.map(|bytes| segment.verify_and_cache_record(read.offset, &bytes)) {
                     Some(CacheAdmission::Cached) => kept.push(miss.location),
                     Some(CacheAdmission::NeedsBytes(length)) => {
                         wanted.push(((segment, DirectRead { length, ..read }), miss));

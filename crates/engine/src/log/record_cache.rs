@@ -88,7 +88,7 @@ pub struct RecordCache {
 
 impl fmt::Debug for RecordCache {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("RecordCache").field("bytes", &self.bytes()).finish_non_exhaustive()
+        f.debug_struct("RecordCache").field("bytes", &self.memory_usage()).finish_non_exhaustive()
     }
 }
 
@@ -150,12 +150,12 @@ impl RecordCache {
     }
 
     /// Returns the memory used by all entries, in bytes.
-    pub fn bytes(&self) -> u64 {
+    pub fn memory_usage(&self) -> u64 {
         self.entries(&pin()).weight()
     }
 
     /// Returns the number of cached records.
-    pub fn records(&self) -> u64 {
+    pub fn record_count(&self) -> u64 {
         self.entries(&pin()).len() as u64
     }
 }
@@ -190,7 +190,7 @@ mod tests {
         }
         (100_000..200_000).for_each(|number| _ = read(&cache, number));
         assert_eq!(hot.filter(|number| read(&cache, *number)).count(), 5000);
-        assert!(cache.bytes() <= 10_000 * USUAL_WEIGHT);
+        assert!(cache.memory_usage() <= 10_000 * USUAL_WEIGHT);
     }
 
     #[test]

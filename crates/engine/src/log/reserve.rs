@@ -131,7 +131,7 @@ impl ReserveQuotas {
     /// Computes how much disk space to reserve for each purpose. The log is `log_bytes` bytes long,
     /// contains `garbage_bytes` reclaimable bytes, and consists of `segment_count` segments of at
     /// most `segment_size` bytes.
-    pub fn of(
+    pub fn for_log(
         log_bytes: u64,
         garbage_bytes: u64,
         segment_count: u64,
@@ -169,7 +169,7 @@ impl ReserveQuotas {
 
     /// Returns the total size of the reserve in bytes, rounded up so that it rarely changes as the
     /// log grows.
-    pub fn total(&self) -> u64 {
+    pub fn total_bytes(&self) -> u64 {
         let total = self.updates + self.removes + self.compaction + self.manifest;
         let rounded = total.next_multiple_of((total / 8).next_power_of_two().max(BLOCK));
         (rounded + self.bulk_removal).min(CAPACITY)
@@ -186,7 +186,7 @@ impl ReserveQuotas {
     fn left_by(&self, claim: SpaceClaim, spare: u64) -> u64 {
         let compaction = self.kept_for_compaction(spare);
         match claim {
-            SpaceClaim::Growth => self.total(),
+            SpaceClaim::Growth => self.total_bytes(),
             SpaceClaim::Update => {
                 self.manifest + self.compaction + self.removes + self.bulk_removal
             }
@@ -235,7 +235,7 @@ impl AvailableSpace {
     }
 
     /// Returns how many bytes the given kind of write can use without waiting for compaction.
-    pub fn now(&self, claim: SpaceClaim) -> u64 {
+    pub fn available_now(&self, claim: SpaceClaim) -> u64 {
         self.shares.room(claim, self.spare)
     }
 
@@ -243,7 +243,7 @@ impl AvailableSpace {
     /// reclaimed. The reserve is counted at its full size, because compaction only borrows from it
     /// temporarily.
     pub fn available_after_compaction(&self, claim: SpaceClaim) -> u64 {
-        let spare = self.spare.saturating_add(self.shares.garbage).max(self.shares.total());
+        let spare = self.spare.saturating_add(self.shares.garbage).max(self.shares.total_bytes());
         ReserveQuotas { garbage: 0, ..self.shares }.room(claim, spare)
     }
 
@@ -251,7 +251,7 @@ impl AvailableSpace {
     /// after compaction.
     fn needs_compaction(&self, claim: SpaceClaim, bytes: u64) -> bool {
         let best_case = AvailableSpace { shares: self.shares.best_case(), ..*self };
-        self.now(claim) < bytes
+        self.available_now(claim) < bytes
             && bytes <= best_case.available_after_compaction(claim)
             && best_case.shares.is_worth_compacting(self.spare)
     }
@@ -345,7 +345,7 @@ impl DiskReserve {
     pub fn new(disk: Arc<dyn Disk>, paths: &StorePaths) -> DiskReserve {
         DiskReserve {
             disk,
-            path: paths.reserve_path(),
+            path: paths.reserve_file_path(),
             folder: paths.folder().to_owned(),
             state: Mutex::default(),
             last_check: Mutex::default(),
@@ -385,9 +385,9 @@ impl DiskReserve {
         state.shares = current_quotas;
         let restored = self.open(&mut state, Missing::Create).and_then(|()| {
             let file = state.file.as_ref().expect("it was made if it was missing");
-            self.resize(&**file, current_quotas.total(), upcoming_quotas.total())
+            self.resize(&**file, current_quotas.total_bytes(), upcoming_quotas.total_bytes())
         });
-        self.is_short.store(state.held() < current_quotas.total(), Ordering::Release);
+        self.is_short.store(state.held() < current_quotas.total_bytes(), Ordering::Release);
         drop(state);
         self.refresh_fullness();
         restored
@@ -440,7 +440,7 @@ impl DiskReserve {
     /// space.
     pub fn available_reserved_bytes(&self, claim: SpaceClaim) -> u64 {
         let (shares, spare) = self.measure();
-        shares.room(claim, spare.min(shares.total()))
+        shares.room(claim, spare.min(shares.total_bytes()))
     }
 
     /// Returns how many bytes of disk space are guaranteed to be available to compaction,
@@ -578,7 +578,7 @@ impl DiskReserve {
     pub fn request_space(&self, claim: SpaceClaim, bytes: u64) -> bool {
         let room = self.measure_available_space();
         if !room.needs_compaction(claim, bytes) {
-            return bytes <= room.now(claim);
+            return bytes <= room.available_now(claim);
         }
         let until = self.disk.monotonic() + REQUEST_TIMEOUT;
         self.last_check().unmet_request = Some(RoomRequest { claim, bytes, until });
@@ -634,7 +634,7 @@ mod tests {
             (reserve.refresh_fullness(), reserve.request_space(SpaceClaim::Update, MIN_SHARE / 2))
         };
 
-        let loan = reserve.lend_to_compaction(segments.shares(0));
+        let loan = reserve.lend_to_compaction(segments.reserve_quotas(0));
         reserve.release(SpaceClaim::Compaction, CAPACITY);
         disk.fill();
         assert_eq!(outlook(), (DiskFullness::Backlogged, true));
@@ -642,7 +642,7 @@ mod tests {
         drop(loan);
         assert_eq!(outlook(), (DiskFullness::Exhausted, false));
 
-        reserve.set_quotas(segments.shares(0).with_unsettled_bytes(3 * MIN_SHARE));
+        reserve.set_quotas(segments.reserve_quotas(0).with_unsettled_bytes(3 * MIN_SHARE));
         assert_eq!(outlook(), (DiskFullness::Backlogged, true));
     }
 
@@ -673,10 +673,10 @@ mod tests {
     fn removes_of_any_size_never_lower_the_space_that_is_kept_for_compaction() {
         let mut random = fastrand::Rng::with_seed(1);
         for _ in 0..1000 {
-            let mut shares = ReserveQuotas::of(random.u64(..4 << 30), 0, 10, 64 << 20);
+            let mut shares = ReserveQuotas::for_log(random.u64(..4 << 30), 0, 10, 64 << 20);
             // Start with a random amount of space, because the disk may never have had room for the
             // full reserve.
-            let mut spare = random.u64(shares.manifest..=shares.total());
+            let mut spare = random.u64(shares.manifest..=shares.total_bytes());
             let kept = shares.kept_for_compaction(spare);
             for _ in 0..50 {
                 let written = random.u64(..=shares.room(SpaceClaim::Remove, spare));

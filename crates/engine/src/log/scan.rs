@@ -164,11 +164,11 @@ impl<'a> Scanner<'a> {
             return Ok(ScannerStep::Bad(RecordDecodeError::Short));
         }
         let salt = self.segment.salt;
-        if let Err(why) = header.check(self.bytes(offset, length as usize)?, salt, offset) {
+        if let Err(why) = header.verify_record(self.bytes(offset, length as usize)?, salt, offset) {
             return Ok(ScannerStep::Bad(why));
         }
-        let stored =
-            header.view(&self.window[(offset - self.window_start) as usize..][..length as usize]);
+        let stored = header
+            .view_record(&self.window[(offset - self.window_start) as usize..][..length as usize]);
         let dictionary = || self.segment.dictionary.get().map(|it| &**it);
         let record = match self.decompresses {
             false => stored.into_raw_record(),
@@ -217,7 +217,7 @@ impl<'a> Scanner<'a> {
                 let size = header.record_length();
                 effort = effort.saturating_sub(size);
                 let salt = self.segment.salt;
-                if header.check(self.bytes(at, size as usize)?, salt, at).is_ok() {
+                if header.verify_record(self.bytes(at, size as usize)?, salt, at).is_ok() {
                     let synced_to = header.synced_offset(at);
                     // If the dictionary is lost, treat all compressed records as part of a single
                     // corrupt range.
@@ -338,7 +338,7 @@ impl BatchTracker {
 
     /// Advances past a record that ends at offset `end_offset`. Returns whether the record is the
     /// last of its batch.
-    pub fn follow(&mut self, record: &Record<'_>, end_offset: u64) -> bool {
+    pub fn track_record(&mut self, record: &Record<'_>, end_offset: u64) -> bool {
         if record.batch == BatchPosition::Ends {
             self.start = end_offset;
         }
@@ -346,7 +346,7 @@ impl BatchTracker {
     }
 
     /// Returns the start offset of the current incomplete batch, or of the next batch.
-    pub fn start(&self) -> u64 {
+    pub fn batch_start_offset(&self) -> u64 {
         self.start
     }
 }

@@ -133,7 +133,7 @@ fn lock(segment: &Segment) -> MutexGuard<'_, State> {
 }
 
 /// Indexes about `bytes` more of a segment. Returns whether more can be indexed now.
-pub fn extend(segments: &Segments, segment: &Segment, bytes: u64) -> bool {
+pub fn extend_section_index(segments: &Segments, segment: &Segment, bytes: u64) -> bool {
     let Some(&section_of) = segments.section_of.get() else { return false };
     let mut state = lock(segment);
     match *state {
@@ -147,7 +147,7 @@ pub fn extend(segments: &Segments, segment: &Segment, bytes: u64) -> bool {
     let guard = pin();
     // Read the sealed flag first, so that `end` is final if the segment is sealed.
     let is_sealed = segment.is_sealed();
-    let end = segment.end();
+    let end = segment.end_offset();
     let is_read = listing.extend(segment, section_of, bytes, end).is_ok();
     drop(guard);
     if is_read && (listing.end < end || !is_sealed) {
@@ -172,7 +172,7 @@ pub fn extend_all_indexes(segments: &Segments) {
     }
     let mut steps = 0;
     for segment in segments.all().iter().rev() {
-        while steps < STEPS && extend(segments, segment, STEP) {
+        while steps < STEPS && extend_section_index(segments, segment, STEP) {
             steps += 1;
         }
     }
@@ -198,7 +198,7 @@ pub fn ranges_to_scan(
             if runs.is_none() {
                 *state = State::Growing(Listing::new());
             }
-            runs.map(|runs| (select(&runs), segment.end()))
+            runs.map(|runs| (select(&runs), segment.end_offset()))
         }
     };
     drop(state);

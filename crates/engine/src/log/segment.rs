@@ -196,7 +196,7 @@ impl Segment {
     }
 
     /// Returns the offset just past the last record.
-    pub fn end(&self) -> u64 {
+    pub fn end_offset(&self) -> u64 {
         self.end.load(Ordering::Acquire)
     }
 
@@ -206,7 +206,7 @@ impl Segment {
     }
 
     /// Returns the offset below which all data is known to be synced.
-    pub fn synced(&self) -> u64 {
+    pub fn synced_offset(&self) -> u64 {
         self.synced.load(Ordering::Acquire)
     }
 
@@ -223,7 +223,7 @@ impl Segment {
     /// Records that the index reflects all records below `offset`.
     pub fn set_applied_offset(&self, offset: u64) {
         // A sealed segment may have been truncated since the caller read its end offset.
-        debug_assert!(offset <= self.end() || self.is_sealed(), "only records are applied");
+        debug_assert!(offset <= self.end_offset() || self.is_sealed(), "only records are applied");
         self.applied.fetch_max(offset, Ordering::AcqRel);
     }
 
@@ -234,7 +234,7 @@ impl Segment {
 
     /// Marks the segment as sealed.
     pub fn set_sealed(&self) {
-        assert_eq!(self.synced(), self.end(), "only what is synced may be sealed");
+        assert_eq!(self.synced_offset(), self.end_offset(), "only what is synced may be sealed");
         self.sealed.store(true, Ordering::Release);
     }
 
@@ -242,15 +242,18 @@ impl Segment {
     /// contain no entry that a replicated log needs, and have no holds on its values.
     pub fn is_compactable(&self) -> bool {
         self.is_sealed()
-            && self.applied_offset() >= self.end()
+            && self.applied_offset() >= self.end_offset()
             && !self.has_retained_log_entries()
             && self.held_values.load(Ordering::SeqCst) == 0
     }
 
     /// Moves the logical end of a sealed segment back to `end`. The records after it must no longer
     /// be needed or read.
-    pub fn cut(&self, end: u64) {
-        assert!(self.is_sealed() && end <= self.end(), "only the end of what is sealed is cut off");
+    pub fn truncate_logical_end(&self, end: u64) {
+        assert!(
+            self.is_sealed() && end <= self.end_offset(),
+            "only the end of what is sealed is cut off"
+        );
         let old = self.usage();
         let records = end - HEADER_LENGTH;
         for place in [&self.end, &self.synced, &self.applied] {
@@ -456,18 +459,18 @@ impl Segment {
 
     /// Returns whether the on-disk manifest lists the whole segment as synced.
     pub fn is_synced_in_manifest(&self) -> bool {
-        self.recorded.load(Ordering::Relaxed) >= self.end()
+        self.recorded.load(Ordering::Relaxed) >= self.end_offset()
     }
 
     /// Returns the total length of the segment's records in bytes.
     pub fn total_record_bytes(&self) -> u64 {
-        self.end() - HEADER_LENGTH
+        self.end_offset() - HEADER_LENGTH
     }
 
     /// Returns the offset of the first record after the header and any dictionary.
     pub fn data_start(&self) -> u64 {
         let dictionary = self.dictionary.get().map_or(0, |it| it.stored_length());
-        (HEADER_LENGTH + dictionary).min(self.end())
+        (HEADER_LENGTH + dictionary).min(self.end_offset())
     }
 
     /// Returns the index location of the record at `offset`.
@@ -476,9 +479,15 @@ impl Segment {
     }
 
     /// Returns the segment's current state as a manifest entry.
-    pub fn entry(&self) -> SegmentEntry {
+    pub fn manifest_entry(&self) -> SegmentEntry {
         // Read the sealed flag before `synced`, so that a sealed entry always has its final length.
         let state = if self.is_sealed() { SegmentState::Sealed } else { SegmentState::Open };
-        SegmentEntry { id: self.id, synced: self.synced(), born: self.born, role: self.role, state }
+        SegmentEntry {
+            id: self.id,
+            synced: self.synced_offset(),
+            born: self.born,
+            role: self.role,
+            state,
+        }
     }
 }

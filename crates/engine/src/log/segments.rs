@@ -145,13 +145,13 @@ impl Segments {
         self.table.get(location.slot(), guard)
     }
 
-    pub fn by_id(&self, id: SegmentId) -> Option<Arc<Segment>> {
+    pub fn get_by_id(&self, id: SegmentId) -> Option<Arc<Segment>> {
         self.registry().by_id.get(&id).cloned()
     }
 
     /// Returns the oldest segment whose ID is at least `id`.
     #[cfg(feature = "server")]
-    pub fn from(&self, id: SegmentId) -> Option<Arc<Segment>> {
+    pub fn first_segment_at_or_after(&self, id: SegmentId) -> Option<Arc<Segment>> {
         self.registry().by_id.range(id..).next().map(|(_, segment)| Arc::clone(segment))
     }
 
@@ -184,7 +184,7 @@ impl Segments {
 
     /// Prevents compaction from moving a value until the guard is dropped. The caller must hold the
     /// index writer lock and have found the value's record in the index.
-    pub fn acquire_value_hold(
+    pub fn prevent_value_relocation(
         &self,
         segment: &Arc<Segment>,
         pointer: ValuePointer,
@@ -201,7 +201,7 @@ impl Segments {
 
     /// Compares the size of the log with the memory budget, and resizes the record cache
     /// accordingly.
-    pub fn check_memory_budget(&self) {
+    pub fn resize_cache_for_memory_budget(&self) {
         self.memory.update_for_log_size(
             self.all().iter().map(|segment| segment.total_record_bytes()).sum(),
         );
@@ -238,7 +238,7 @@ impl Segments {
     /// # Errors
     /// Returns [`Error::Corrupt`] if the file is missing, and [`Error::Io`] if it cannot be opened.
     pub fn open_existing(&self, entry: &SegmentEntry, options: &Options) -> Result<Arc<Segment>> {
-        let path = self.names.segment(entry.id);
+        let path = self.names.segment_path(entry.id);
         let open = |access| {
             self.disk.open(&path, access).map_err(|error| match error.kind() {
                 ErrorKind::NotFound => {
@@ -292,7 +292,7 @@ impl Segments {
             let path = &segment.path;
             // Ignore errors. A failed truncation only leaves harmless trailing zeros, and must not
             // cause a durable write to fail.
-            let _ = segment.file().truncate(segment.end());
+            let _ = segment.file().truncate(segment.end_offset());
             if let Ok(file) = self.disk.open(path, Access::ReadOnly) {
                 segment.set_file(file);
             }
@@ -312,9 +312,9 @@ impl Segments {
     }
 
     /// Truncates a sealed segment. The records after `end` must no longer be needed.
-    pub fn cut(&self, segment: &Segment, end: u64) -> Result<()> {
+    pub fn truncate_sealed_segment(&self, segment: &Segment, end: u64) -> Result<()> {
         let capacity = segment.file().length();
-        segment.cut(end);
+        segment.truncate_logical_end(end);
         self.save_manifest()?;
         // Wait for readers that started before the end offset was moved.
         if !wait_for_slow_readers() || !self.may_truncate(segment) {
@@ -351,13 +351,13 @@ impl Segments {
             for victim in victims {
                 registry.by_id.remove(&victim.id);
             }
-            if let Err(error) = self.save_or_reject_writes(&registry) {
+            if let Err(error) = self.save_manifest_locked(&registry) {
                 registry.by_id.extend(victims.iter().map(|v| (v.id, Arc::clone(v))));
                 return Err(error);
             }
         }
         for victim in victims {
-            if !self.snapshots.keep(victim) {
+            if !self.snapshots.retain_segment_if_needed(victim) {
                 self.delete(victim);
             }
         }

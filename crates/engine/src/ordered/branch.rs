@@ -54,7 +54,7 @@ pub struct Branch {
 }
 
 impl Branch {
-    pub fn of(child: Child) -> Branch {
+    pub fn with_single_child(child: Child) -> Branch {
         Branch { children: vec![child], separators: Keys::default() }
     }
 
@@ -63,7 +63,7 @@ impl Branch {
     }
 
     /// Returns the total number of entries in the children's subtrees.
-    pub fn entries(&self) -> u32 {
+    pub fn total_entry_count(&self) -> u32 {
         self.children.iter().map(|child| child.entries).sum()
     }
 
@@ -103,7 +103,7 @@ impl Branch {
 
     /// Replaces the children at `left_index` and `left_index + 1` with `merged`, which holds the
     /// contents of both.
-    pub fn join(&mut self, left_index: usize, merged: Child) {
+    pub fn merge_adjacent_children(&mut self, left_index: usize, merged: Child) {
         let mut separators = Keys::default();
         separators.push_all(&self.separators, 0..left_index);
         separators.push_all(&self.separators, left_index + 1..self.separators.len());
@@ -113,7 +113,7 @@ impl Branch {
     }
 
     /// Returns a copy of the children in `range` and the separators between them.
-    pub fn part(&self, range: Range<usize>) -> Branch {
+    pub fn copy_range(&self, range: Range<usize>) -> Branch {
         let mut separators = Keys::default();
         separators.push_all(&self.separators, range.start..range.end - 1);
         Branch { children: self.children[range].to_vec(), separators }

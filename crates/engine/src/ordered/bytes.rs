@@ -31,13 +31,13 @@ fn short_word(key: &[u8], at: usize) -> u64 {
 
 /// Returns the number of 64-bit words needed to hold `length` bytes.
 #[inline]
-pub fn words(length: usize) -> usize {
+pub fn word_count_for_bytes(length: usize) -> usize {
     length.div_ceil(8)
 }
 
 /// Packs `bytes` into the leading words of `to`.
 pub fn store(to: &[AtomicU64], bytes: &[u8]) {
-    for (at, to) in to[..words(bytes.len())].iter().enumerate() {
+    for (at, to) in to[..word_count_for_bytes(bytes.len())].iter().enumerate() {
         to.store(key_word_at(bytes, 8 * at), Relaxed);
     }
 }

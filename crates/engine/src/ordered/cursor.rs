@@ -57,7 +57,7 @@ impl<'a> Cursor<'a> {
             let Some(parent) = node else { break };
             let inner = InnerNode::load(view.memory, parent, height);
             let mut at = 0;
-            for count in inner.counts().take(inner.len() - 1) {
+            for count in inner.child_entry_counts().take(inner.len() - 1) {
                 let Some(rest) = rank.checked_sub(count) else { break };
                 (rank, at) = (rest, at + 1);
             }
@@ -94,7 +94,9 @@ impl<'a> Cursor<'a> {
 
     /// Returns the number of entries before the cursor.
     pub fn rank(&self) -> u64 {
-        let before = |(inner, at): &(InnerNode<'_>, usize)| inner.counts().take(*at).sum::<u32>();
+        let before = |(inner, at): &(InnerNode<'_>, usize)| {
+            inner.child_entry_counts().take(*at).sum::<u32>()
+        };
         u64::from(self.path.iter().map(before).sum::<u32>()) + self.at as u64
     }
 

@@ -78,7 +78,7 @@ impl Tree {
         if self.snapshots.has_live_snapshots() {
             return false;
         }
-        let mut batch = self.batch();
+        let mut batch = self.begin_batch();
         let has_more = batch.writer.defragment(max_nodes, max_free_percent);
         batch.commit();
         has_more

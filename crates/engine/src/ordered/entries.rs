@@ -41,7 +41,7 @@ pub struct LeafEntries {
 }
 
 impl LeafEntries {
-    pub fn of(leaf: Leaf<'_>) -> LeafEntries {
+    pub fn from_leaf(leaf: Leaf<'_>) -> LeafEntries {
         let mut words = Vec::with_capacity(CAPACITY + 1);
         words.extend(leaf.entries());
         LeafEntries {
@@ -209,7 +209,7 @@ impl LeafEntries {
 
     /// Chooses a split point near the middle of the leaf. Prefers one with a short separator key,
     /// such as the boundary between two collections.
-    pub fn middle(&self) -> usize {
+    pub fn choose_split_point(&self) -> usize {
         let middle = self.len() / 2;
         let length = self.len();
         let best = |from: usize, to: usize| {
@@ -220,7 +220,7 @@ impl LeafEntries {
         near.or_else(|| best(length / 4, length - length / 4)).unwrap_or(middle)
     }
 
-    /// Chooses a split point like [`middle`](LeafEntries::middle), but avoids points whose
+    /// Chooses a split point like [`choose_split_point`](LeafEntries::choose_split_point), but avoids points whose
     /// separator depends on an unreadable record.
     ///
     /// # Errors
@@ -229,7 +229,7 @@ impl LeafEntries {
         &self,
         key_source: &R,
     ) -> Result<usize, R::Error> {
-        let middle = self.middle();
+        let middle = self.choose_split_point();
         let Err(error) = self.separator(middle, key_source) else { return Ok(middle) };
         let others = 1..self.len();
         let readable = others.filter(|at| self.separator(*at, key_source).is_ok());

@@ -40,7 +40,7 @@ const RELEASE_INTERVAL: u64 = 4096;
 
 /// The extent of a retired allocation: a single block or a whole subtree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum RetiredExtent {
     /// A single block, with its size in allocation units.
     Block(u32),
     /// A whole subtree, given by its root and height. A leaf has height 0.
@@ -50,7 +50,7 @@ pub enum Part {
 #[derive(Clone, Copy, Debug)]
 pub struct RetiredBlock {
     block: BlockAddress,
-    part: Part,
+    part: RetiredExtent,
     /// The first version of the tree that no longer contains the block.
     version: Version,
 }
@@ -64,7 +64,7 @@ struct LiveSnapshot {
 
 /// Tracks the live snapshots of a tree and the nodes that they retain.
 #[derive(Default)]
-pub struct Snapshots {
+pub struct SnapshotRegistry {
     all: Mutex<SnapshotList>,
     /// Whether `all` may contain any snapshots or released nodes. If this is `false`, a write batch
     /// does not need to lock `all`.
@@ -80,7 +80,7 @@ struct SnapshotList {
     released: Vec<RetiredBlock>,
 }
 
-impl Snapshots {
+impl SnapshotRegistry {
     fn lock(&self) -> MutexGuard<'_, SnapshotList> {
         self.all.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -142,7 +142,7 @@ pub struct GarbageQueue {
     recent: usize,
     /// Number of blocks retired since the epoch was advanced.
     since_advance: usize,
-    snapshots: Arc<Snapshots>,
+    snapshots: Arc<SnapshotRegistry>,
     /// The reclamation horizon: all readers of earlier versions have finished.
     passed: Arc<AtomicU64>,
     /// The version to which `passed` will advance when the pending epoch callback runs.
@@ -163,13 +163,13 @@ impl GarbageQueue {
         }
     }
 
-    pub fn snapshots(&self) -> Arc<Snapshots> {
+    pub fn snapshots(&self) -> Arc<SnapshotRegistry> {
         Arc::clone(&self.snapshots)
     }
 
     pub fn retire(&mut self, block: BlockAddress, units: u32, version: Version) {
         self.recent += 1;
-        self.queue.push_back(RetiredBlock { block, part: Part::Block(units), version });
+        self.queue.push_back(RetiredBlock { block, part: RetiredExtent::Block(units), version });
     }
 
     /// Queues the whole subtree rooted at `node` for reclamation.
@@ -177,7 +177,7 @@ impl GarbageQueue {
         self.recent += 1;
         self.queue.push_back(RetiredBlock {
             block: node.block,
-            part: Part::Tree(node, height),
+            part: RetiredExtent::Tree(node, height),
             version,
         });
     }
@@ -188,8 +188,8 @@ impl GarbageQueue {
         self.recent = 0;
         let kept = self.queue.partition_point(|retired| retired.version < version);
         let tree = |retired: RetiredBlock| match retired.part {
-            Part::Tree(node, height) => Some((node, height)),
-            Part::Block(_) => None,
+            RetiredExtent::Tree(node, height) => Some((node, height)),
+            RetiredExtent::Block(_) => None,
         };
         self.queue.drain(kept..).filter_map(tree).collect()
     }
@@ -214,8 +214,10 @@ impl GarbageQueue {
         let mut units = 0;
         while let Some(RetiredBlock { part, version, .. }) = rest.queue.pop_front() {
             units += u64::from(match part {
-                Part::Block(units) => units,
-                Part::Tree(node, height) => rest.queue_children(arena, node, height, version),
+                RetiredExtent::Block(units) => units,
+                RetiredExtent::Tree(node, height) => {
+                    rest.queue_children(arena, node, height, version)
+                }
             });
         }
         units
@@ -262,12 +264,14 @@ impl GarbageQueue {
             self.queue.pop_front();
             freed += 1;
             let units = match part {
-                Part::Block(units) => units,
-                Part::Tree(node, height) => self.queue_children(arena, node, height, version),
+                RetiredExtent::Block(units) => units,
+                RetiredExtent::Tree(node, height) => {
+                    self.queue_children(arena, node, height, version)
+                }
             };
             if has_snapshots {
                 let born = NodeHeader::load(arena.memory().words(block)).version;
-                let retired = RetiredBlock { block, part: Part::Block(units), version };
+                let retired = RetiredBlock { block, part: RetiredExtent::Block(units), version };
                 if self.snapshots.keep(retired, born) {
                     continue;
                 }
@@ -286,10 +290,10 @@ impl GarbageQueue {
             return leaf_size_in_units(NodeHeader::load(memory.words(node.block)));
         };
         let inner = InnerNode::load(memory, node, height);
-        let separators = Part::Block(inner.separators().size_in_units());
+        let separators = RetiredExtent::Block(inner.separators().size_in_units());
         self.queue.push_front(RetiredBlock { block: node.separators, part: separators, version });
         for child in inner.children() {
-            let part = Part::Tree(child, below);
+            let part = RetiredExtent::Tree(child, below);
             self.queue.push_front(RetiredBlock { block: child.block, part, version });
         }
         inner_node_size_in_units(inner.len(), height)

@@ -56,7 +56,7 @@ impl RecordContent {
     }
 
     #[inline]
-    pub fn of(record: &Record<'_>) -> RecordContent {
+    pub fn from_record(record: &Record<'_>) -> RecordContent {
         RecordContent::new(record.kind, record.tag, record.value)
     }
 }

@@ -113,7 +113,7 @@ impl<'a> InnerNode<'a> {
 
     /// Iterates over the number of entries in each child's subtree.
     #[inline]
-    pub fn counts(&self) -> impl Iterator<Item = u32> + use<'a> {
+    pub fn child_entry_counts(&self) -> impl Iterator<Item = u32> + use<'a> {
         let shift = if self.width == 1 { 48 } else { 32 };
         self.children
             .iter()

@@ -65,7 +65,7 @@ impl Writer {
         (key, target): (&[u8], Target),
         records: &R,
     ) -> Result<Branch, R::Error> {
-        let mut all = LeafEntries::of(Leaf::load(self.arena.memory(), old));
+        let mut all = LeafEntries::from_leaf(Leaf::load(self.arena.memory(), old));
         let (at, ties) = match place {
             LeafPosition::Gap { at, ties } => (at, ties),
             LeafPosition::Entry(_) => unreachable!("an existing key needs no room"),
@@ -111,7 +111,7 @@ impl Writer {
         }
         all.extend_prefix(records);
         self.discard_leaf(old);
-        let mut new = Branch::of(self.store_leaf(&all));
+        let mut new = Branch::with_single_child(self.store_leaf(&all));
         for (separator, part) in parts.iter().rev() {
             let child = self.store_leaf(part);
             new.push(separator, child);
@@ -138,7 +138,7 @@ impl Writer {
             let at = if is_first { 0 } else { shorter.len() };
             shorter.insert(at, key, target);
             self.discard_leaf(old);
-            return Branch::of(self.store_leaf(&shorter));
+            return Branch::with_single_child(self.store_leaf(&shorter));
         }
         if !is_first {
             // All keys in the old leaf share this byte and the new key's byte is greater, so
@@ -162,7 +162,7 @@ fn place_children(is_first: bool, new: Child, old: Child) -> [Child; 2] {
 }
 
 fn pair([left, right]: [Child; 2], separator: &[u8]) -> Branch {
-    let mut branch = Branch::of(left);
+    let mut branch = Branch::with_single_child(left);
     branch.push(separator, right);
     branch
 }

@@ -21,7 +21,7 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use super::KeySource;
-use super::bytes::{compare_prefix, key_word_at, load, words};
+use super::bytes::{compare_prefix, key_word_at, load, word_count_for_bytes};
 use super::cursor::SeekPosition;
 use super::head::{HEAD_WORDS, InlineKeyPrefix, KEY_BYTES, RecordContent};
 use super::header::{NodeHeader, WITH_HEADS};
@@ -96,7 +96,7 @@ impl<'a> Leaf<'a> {
         load_into_cpu_cache(&block[..1 + count]);
         let header = NodeHeader::load(block);
         let prefix_length = header.prefix.into();
-        let (prefix, entries) = block[1..].split_at(words(prefix_length));
+        let (prefix, entries) = block[1..].split_at(word_count_for_bytes(prefix_length));
         let (entries, rest) = entries.split_at(count);
         let heads =
             if has_inline_key_prefixes(header) { &rest.as_chunks().0[..count] } else { &[] };
@@ -355,5 +355,5 @@ pub fn has_inline_key_prefixes(header: NodeHeader) -> bool {
 /// Returns the offset of the first entry within a leaf, in words.
 #[inline]
 pub fn first_entry_offset(header: NodeHeader) -> usize {
-    1 + words(header.prefix.into())
+    1 + word_count_for_bytes(header.prefix.into())
 }

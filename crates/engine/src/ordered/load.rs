@@ -52,7 +52,7 @@ impl<'a> TreeView<'a> {
     /// Iterates over the leaves, starting at the entry with the given `rank`. That entry must be
     /// the first in its leaf.
     pub fn leaves_from(&self, rank: u64) -> Leaves<'a> {
-        Leaves((rank < self.len()).then(|| self.cursor(rank)))
+        Leaves((rank < self.len()).then(|| self.cursor_at_rank(rank)))
     }
 }
 
@@ -63,7 +63,7 @@ impl Iterator for Leaves<'_> {
         let cursor = self.0.as_mut()?;
         let separator = cursor.separator();
         let leaf = cursor.leaf()?;
-        let LeafEntries { prefix, words: entries, heads } = LeafEntries::of(leaf);
+        let LeafEntries { prefix, words: entries, heads } = LeafEntries::from_leaf(leaf);
         if !cursor.move_to_adjacent_leaf(1) {
             self.0 = None;
         }
@@ -96,8 +96,8 @@ impl Tree {
     ///
     /// # Panics
     /// Panics if the tree is not empty.
-    pub fn load(&self) -> BulkLoader<'_> {
-        let batch = self.batch();
+    pub fn begin_bulk_load(&self) -> BulkLoader<'_> {
+        let batch = self.begin_batch();
         assert!(batch.view().is_empty(), "only an empty tree is loaded");
         let (levels, keys, locations, last) = Default::default();
         BulkLoader { batch: Some(batch), levels, keys, locations, last }

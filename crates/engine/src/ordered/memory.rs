@@ -74,7 +74,7 @@ impl<'a> Memory<'a> {
     }
 
     /// Returns the total heap size of all chunks in bytes.
-    pub fn bytes(self) -> usize {
+    pub fn heap_bytes(self) -> usize {
         self.0.iter().map(|chunk| size_of_val(&**chunk)).sum()
     }
 
@@ -234,7 +234,7 @@ impl Arena {
 
     /// Returns the number of allocation units in use, excluding blocks cached for reuse.
     #[cfg(test)]
-    pub fn used(&self) -> u64 {
+    pub fn units_in_use(&self) -> u64 {
         let used: u64 = self.owners.iter().map(|owner| u64::from(owner.used)).sum();
         let recent = self.pools.iter().flat_map(|pool| pool.recent.iter().enumerate());
         used - recent.map(|(units, blocks)| (units * blocks.len()) as u64).sum::<u64>()
@@ -242,7 +242,7 @@ impl Arena {
 
     /// Allocates a block of the given number of units. Its initial contents are unspecified.
     #[inline]
-    pub fn take(&mut self, pool: PoolKind, units: u32) -> BlockAddress {
+    pub fn allocate_block(&mut self, pool: PoolKind, units: u32) -> BlockAddress {
         let recent = self.pools[pool as usize].recent.get_mut(units as usize);
         recent.and_then(Vec::pop).unwrap_or_else(|| self.allocate_uncached(pool, units))
     }
@@ -255,7 +255,7 @@ impl Arena {
         }
         loop {
             let Pool { pages, chunks, .. } = &mut self.pools[pool as usize];
-            if let Some(first) = pages.take(units) {
+            if let Some(first) = pages.allocate(units) {
                 self.owners[(first / MAX_CHUNK_UNITS) as usize].used += units;
                 return BlockAddress(first);
             }
@@ -268,7 +268,7 @@ impl Arena {
 
     /// Allocates a new block and copies `block` into it.
     pub fn duplicate(&mut self, pool: PoolKind, block: BlockAddress, units: u32) -> BlockAddress {
-        let new = self.take(pool, units);
+        let new = self.allocate_block(pool, units);
         let length = units as usize * UNIT;
         let memory = self.memory();
         copy(&memory.words(block)[..length], &memory.words(new)[..length]);

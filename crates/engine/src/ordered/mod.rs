@@ -19,7 +19,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | [`pages`], [`memory`] | allocates and addresses nodes without pointers |
-//! | [`header`], [`bytes`] | node headers; packing keys into 64-bit words |
+//! | [`header`], [`memory_usage`] | node headers; packing keys into 64-bit words |
 //! | [`leaf`], [`entries`] | leaves, and the editable copy used to rebuild one |
 //! | [`head`], `elements` | longer key fragments for collections; lookup by element rank |
 //! | [`inner`], [`separators`], [`branch`] | inner nodes, their separator keys, and editable copies |
@@ -81,7 +81,7 @@ use self::capacity::TreeCapacity;
 #[cfg(test)]
 pub use self::capacity::{Limits, with_limits};
 pub use self::cursor::{Cursor, SeekPosition};
-use self::garbage::Snapshots;
+use self::garbage::SnapshotRegistry;
 pub use self::head::{HEAD_WORDS, InlineKeyPrefix, RecordContent, Target};
 pub use self::header::{Version, WITH_HEADS};
 pub use self::load::StoredLeaf;
@@ -126,7 +126,7 @@ pub struct Tree {
     /// completes.
     held: RcuCell<PreCommitRoot>,
     directory: Arc<Directory>,
-    snapshots: Arc<Snapshots>,
+    snapshots: Arc<SnapshotRegistry>,
     room: TreeCapacity,
     writer: Mutex<Writer>,
 }
@@ -175,12 +175,12 @@ impl Tree {
     /// Takes a snapshot of the current version. The snapshot delays reclamation only for the nodes
     /// that it contains.
     pub fn snapshot(&self) -> Snapshot<'_> {
-        Snapshot { tree: self, kept: self.keep() }
+        Snapshot { tree: self, kept: self.retain_current_version() }
     }
 
     /// Retains the current version like [`snapshot`](Tree::snapshot), but without borrowing the
     /// tree. The caller must pass the result to [`release`](Tree::release).
-    pub fn keep(&self) -> RetainedVersion {
+    pub fn retain_current_version(&self) -> RetainedVersion {
         let guard = pin();
         let root = self.view(&guard).root;
         RetainedVersion { root, number: self.snapshots.register(root) }
@@ -201,7 +201,7 @@ impl Tree {
     }
 
     /// Starts a write batch, blocking until any other batch has finished.
-    pub fn batch(&self) -> Batch<'_> {
+    pub fn begin_batch(&self) -> Batch<'_> {
         let mut writer = self.writer();
         writer.root.version = Version(writer.root.version.0 + 1);
         Batch { tree: self, writer }
@@ -211,7 +211,7 @@ impl Tree {
     /// snapshots, without reading the log. Returns `false` if the current version has no such
     /// entry.
     pub fn relocate(&self, key: &[u8], old: Location, new: Location) -> bool {
-        self.batch().relocate(key, old, new)
+        self.begin_batch().relocate(key, old, new)
     }
 
     /// Returns the number of keys that new writes may still add.
@@ -234,14 +234,14 @@ impl Tree {
 
     /// Returns the heap usage in bytes, including nodes awaiting reclamation. Does not take the
     /// writer lock.
-    pub fn bytes(&self) -> usize {
-        Memory::load(&self.directory, &pin()).bytes()
+    pub fn memory_usage(&self) -> usize {
+        Memory::load(&self.directory, &pin()).heap_bytes()
     }
 
     /// Frees up to `budget` obsolete nodes. Commits normally do this, so it is needed only while
     /// the store is idle. Returns `true` if the budget was exhausted, in which case more nodes may
     /// remain.
-    pub fn collect(&self, budget: usize) -> bool {
+    pub fn free_obsolete_nodes(&self, budget: usize) -> bool {
         let writer = &mut *self.writer();
         let version = writer.root.version;
         let may_have_more = writer.garbage.collect(&mut writer.arena, version, budget);
@@ -389,7 +389,7 @@ impl Batch<'_> {
         if root.top == published.top {
             return false;
         }
-        let block = writer.arena.take(PoolKind::Inner, Root::UNITS);
+        let block = writer.arena.allocate_block(PoolKind::Inner, Root::UNITS);
         root.store(writer.arena.memory().words(block));
         self.tree.root.store(u64::from(block.bits()) + 1, Ordering::Release);
         writer.published = (root, Some(block));

@@ -31,7 +31,7 @@ pub struct PageAllocator {
 impl PageAllocator {
     /// Allocates `units` contiguous units and returns the index of the first, or `None` if no page
     /// has a long enough free run.
-    pub fn take(&mut self, units: u32) -> Option<u32> {
+    pub fn allocate(&mut self, units: u32) -> Option<u32> {
         let width = self.longest.len() / 2;
         if self.longest.get(1).is_none_or(|longest| u32::from(*longest) < units) {
             return None;
@@ -170,7 +170,7 @@ mod tests {
         for _ in 0..20_000 {
             if random.bool() {
                 let units = random.u32(1..=40);
-                taken.extend(pages.take(units).map(|first| (first, units)));
+                taken.extend(pages.allocate(units).map(|first| (first, units)));
             } else if !taken.is_empty() {
                 let (first, units) = taken.swap_remove(random.usize(..taken.len()));
                 pages.mark_free(first, units);
@@ -181,7 +181,7 @@ mod tests {
         }
         taken.into_iter().for_each(|(first, units)| pages.mark_free(first, units));
         assert_eq!(pages.free, [u128::MAX, u128::MAX, u128::MAX, u128::MAX, u128::MAX, run(70)]);
-        assert_eq!(pages.take(PAGE_UNITS), Some(0));
-        assert_eq!(pages.take(PAGE_UNITS + 1), None);
+        assert_eq!(pages.allocate(PAGE_UNITS), Some(0));
+        assert_eq!(pages.allocate(PAGE_UNITS + 1), None);
     }
 }

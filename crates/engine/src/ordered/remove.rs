@@ -194,8 +194,8 @@ impl Writer {
             return false;
         }
         let merged = if height == 0 {
-            let mut merged = LeafEntries::of(Leaf::load(self.arena.memory(), left));
-            merged.append(LeafEntries::of(Leaf::load(self.arena.memory(), right)));
+            let mut merged = LeafEntries::from_leaf(Leaf::load(self.arena.memory(), left));
+            merged.append(LeafEntries::from_leaf(Leaf::load(self.arena.memory(), right)));
             // Skip the merge if tag collisions would force lookups to read additional records, or
             // if the leaf would be too full.
             if merged.has_many_tag_collisions() || merged.len() > merged.capacity() * 3 / 4 {
@@ -209,7 +209,7 @@ impl Writer {
             merged.append(all.separators.get(at), &self.take_branch(right, height));
             self.store_branch(&merged, height)
         };
-        all.join(at, merged);
+        all.merge_adjacent_children(at, merged);
         true
     }
 

@@ -23,7 +23,9 @@
 use std::cmp::Ordering;
 
 use super::branch::Keys;
-use super::bytes::{self, common_prefix_len, compare_prefix, key_word_at, load, words};
+use super::bytes::{
+    self, common_prefix_len, compare_prefix, key_word_at, load, word_count_for_bytes,
+};
 use super::header::{NodeHeader, Version};
 use super::memory::{BlockAddress, Memory, copy, count_less_than, words_to_allocation_units};
 use super::sync::{AtomicU64, Ordering::Relaxed};
@@ -85,7 +87,7 @@ impl<'a> Separators<'a> {
         let lengths = block[1].load(Relaxed);
         let prefix_length = (lengths >> 32) as usize;
         let tails = lengths as u32 as usize;
-        let (prefix, rest) = block[2..].split_at(words(prefix_length));
+        let (prefix, rest) = block[2..].split_at(word_count_for_bytes(prefix_length));
         let (heads, rest) = rest.split_at(count);
         let (places, rest) = rest.split_at(if tails > 0 { count } else { 0 });
         Separators { prefix_length, prefix, heads, places, tails: &rest[..tails] }
@@ -109,7 +111,7 @@ impl<'a> Separators<'a> {
     /// Returns the number of allocation units needed after adding `key` as a separator.
     pub fn size_in_units_with_key(&self, key: &[u8]) -> u32 {
         let count = self.heads.len() + 1;
-        let tail = words(self.tail_of(key).len());
+        let tail = word_count_for_bytes(self.tail_of(key).len());
         let tails = self.tails.len() + tail;
         let places = if tails > 0 { count } else { 0 };
         words_to_allocation_units(2 + self.prefix.len() + count + places + tails)
@@ -126,7 +128,7 @@ impl<'a> Separators<'a> {
     ) {
         let count = self.heads.len() + 1;
         let tail = self.tail_of(key);
-        let tails = self.tails.len() + words(tail.len());
+        let tails = self.tails.len() + word_count_for_bytes(tail.len());
         NodeHeader { version, prefix: 0, count: count as u8 }.store(block);
         block[1].store((self.prefix_length as u64) << 32 | tails as u64, Relaxed);
         let (prefix, rest) = block[2..].split_at(self.prefix.len());
@@ -224,7 +226,7 @@ pub struct EncodedSeparators<'k> {
 }
 
 impl<'k> EncodedSeparators<'k> {
-    pub fn of(keys: &'k Keys) -> EncodedSeparators<'k> {
+    pub fn from_keys(keys: &'k Keys) -> EncodedSeparators<'k> {
         let prefix = match keys.len().checked_sub(1) {
             Some(last) => &keys.get(0)[..common_prefix_len(keys.get(0), keys.get(last))],
             None => &[][..],
@@ -239,7 +241,9 @@ impl<'k> EncodedSeparators<'k> {
                 let length = key.len().saturating_sub(start);
                 let place = if length > 0 { tails.len() } else { 0 };
                 places.push(TailSpan::new(place, length).0);
-                tails.extend((0..words(length)).map(|at| key_word_at(key, start + 8 * at)));
+                tails.extend(
+                    (0..word_count_for_bytes(length)).map(|at| key_word_at(key, start + 8 * at)),
+                );
             }
         }
         EncodedSeparators { prefix, heads, places, tails }
@@ -248,14 +252,15 @@ impl<'k> EncodedSeparators<'k> {
     pub fn size_in_units(&self) -> u32 {
         let lists = [&self.heads, &self.places, &self.tails];
         words_to_allocation_units(
-            2 + words(self.prefix.len()) + lists.iter().map(|words| words.len()).sum::<usize>(),
+            2 + word_count_for_bytes(self.prefix.len())
+                + lists.iter().map(|words| words.len()).sum::<usize>(),
         )
     }
 
     pub fn store(&self, version: Version, block: &[AtomicU64]) {
         NodeHeader { version, prefix: 0, count: self.heads.len() as u8 }.store(block);
         block[1].store((self.prefix.len() as u64) << 32 | self.tails.len() as u64, Relaxed);
-        let (prefix, rest) = block[2..].split_at(words(self.prefix.len()));
+        let (prefix, rest) = block[2..].split_at(word_count_for_bytes(self.prefix.len()));
         bytes::store(prefix, self.prefix);
         let all = self.heads.iter().chain(&self.places).chain(&self.tails);
         rest.iter().zip(all).for_each(|(to, word)| to.store(*word, Relaxed));

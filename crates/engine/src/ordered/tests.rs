@@ -54,7 +54,7 @@ impl KeySource for Log {
 /// because concurrently running tests can delay their reclamation.
 fn live_bytes(tree: &Tree) -> u64 {
     let writer = tree.writer();
-    32 * (writer.arena.used() - writer.garbage.garbage_size_in_units(&writer.arena))
+    32 * (writer.arena.units_in_use() - writer.garbage.garbage_size_in_units(&writer.arena))
 }
 
 /// A key generator, which returns the nth key of some distribution.
@@ -155,14 +155,14 @@ fn check(tree: &Tree, log: &Log) {
     let writer = tree.writer();
     let root = writer.published.1.map_or(0, |_| u64::from(Root::UNITS));
     assert_eq!(
-        writer.arena.used(),
+        writer.arena.units_in_use(),
         used + root + writer.garbage.garbage_size_in_units(&writer.arena)
     );
 }
 
 fn insert(tree: &Tree, log: &mut Log, key: &[u8]) -> Option<Location> {
     let location = log.append(key);
-    let mut batch = tree.batch();
+    let mut batch = tree.begin_batch();
     let old = batch.insert(key, location, log).expect("the log can be read");
     batch.commit();
     old
@@ -174,12 +174,15 @@ fn an_empty_tree_supports_all_operations_without_allocating() {
     let log = Log::default();
     let guard = pin();
     let view = tree.view(&guard);
-    assert_eq!((view.len(), view.is_empty(), tree.bytes()), (0, true, 0));
+    assert_eq!((view.len(), view.is_empty(), tree.memory_usage()), (0, true, 0));
     assert_eq!((view.find(b"a", &log), view.rank(b"a", &log)), (Ok(None), Ok(0)));
-    assert_eq!((view.nth(0), view.cursor(9).next(), view.cursor(9).previous()), (None, None, None));
+    assert_eq!(
+        (view.nth(0), view.cursor_at_rank(9).next(), view.cursor_at_rank(9).previous()),
+        (None, None, None)
+    );
     assert_eq!(view.rank_range(.., &log), Ok(0..0));
     assert_eq!(view.leaves().count(), 0);
-    let mut batch = tree.batch();
+    let mut batch = tree.begin_batch();
     assert_eq!(batch.remove(b"a", &log), Ok(None));
     assert_eq!(batch.remove_range(.., &log), Ok(0));
     batch.commit();
@@ -191,7 +194,7 @@ fn a_dropped_batch_is_rolled_back() {
     let tree = Tree::new();
     let mut log = Log::default();
     (0..1_000_u32).for_each(|n| _ = insert(&tree, &mut log, &n.to_be_bytes()));
-    let mut batch = tree.batch();
+    let mut batch = tree.begin_batch();
     for n in 0..3_000_u32 {
         batch.insert(&n.to_be_bytes(), log.append(&n.to_be_bytes()), &log).unwrap();
     }
@@ -200,7 +203,7 @@ fn a_dropped_batch_is_rolled_back() {
     drop(batch);
     assert_eq!(tree.view(&pin()).len(), 1_000);
     check(&tree, &log);
-    assert!(tree.view(&pin()).cursor(0).map(|at| at.bits() - Log::FIRST).eq(0..1_000));
+    assert!(tree.view(&pin()).cursor_at_rank(0).map(|at| at.bits() - Log::FIRST).eq(0..1_000));
 }
 
 #[test]
@@ -210,7 +213,7 @@ fn a_failed_read_changes_nothing() {
         let mut log = Log::default();
         for number in 0..600 {
             let location = log.append(&key(number));
-            let mut batch = tree.batch();
+            let mut batch = tree.begin_batch();
             for reads in 0.. {
                 log.failure.set(Some(reads));
                 let before = batch.view().len();
@@ -264,7 +267,7 @@ fn a_stale_or_wrong_path_hint_does_not_affect_results() {
         let ways: Vec<PathHint> = searches(&guard).iter().map(|search| search.way).collect();
         // The batch splits and merges nodes, which makes the path hints stale. Some keys are also
         // deliberately given another key's hint.
-        let mut batch = tree.batch();
+        let mut batch = tree.begin_batch();
         for (number, key) in keys.iter().enumerate() {
             batch.set_path_hint(
                 ways[if number % 5 == 0 { number * 7 % ways.len() } else { number }],
@@ -281,7 +284,7 @@ fn a_stale_or_wrong_path_hint_does_not_affect_results() {
         }
         batch.commit();
         let view = tree.view(&guard);
-        assert!(view.cursor(0).eq(model.values().copied()), "{kind}");
+        assert!(view.cursor_at_rank(0).eq(model.values().copied()), "{kind}");
         for (key, location) in &model {
             assert_eq!(view.find(key, &log).unwrap(), Some(*location), "{kind}");
         }
@@ -296,13 +299,13 @@ fn a_known_record_is_replaced_without_a_read() {
         let old: Vec<Location> = (0..200).map(|number| log.append(&key(number))).collect();
         let mut newest = std::collections::BTreeMap::new();
         for (number, old) in (0..).zip(&old) {
-            let mut batch = tree.batch();
+            let mut batch = tree.begin_batch();
             batch.insert(&key(number), *old, &log).unwrap();
             batch.commit();
             newest.insert(key(number), *old);
         }
         log.reads.set(0);
-        let mut batch = tree.batch();
+        let mut batch = tree.begin_batch();
         for (number, (key, old)) in newest.iter_mut().enumerate() {
             let new = log.append(key);
             assert!(!batch.replace_record(key, new, new) && !batch.remove_record(key, new));
@@ -317,7 +320,10 @@ fn a_known_record_is_replaced_without_a_read() {
         batch.commit();
         assert_eq!(log.reads.get(), 0, "{kind}");
         let left = newest.values().enumerate().filter(|(number, _)| number % 3 != 0);
-        assert!(tree.view(&pin()).cursor(0).eq(left.map(|(_, location)| *location)), "{kind}");
+        assert!(
+            tree.view(&pin()).cursor_at_rank(0).eq(left.map(|(_, location)| *location)),
+            "{kind}"
+        );
         check(&tree, &log);
     }
 }

@@ -194,7 +194,7 @@ impl<'a> TreeView<'a> {
         for height in (1..=self.root.height).rev() {
             let inner = InnerNode::load(self.memory, node, height);
             let at = inner.child_index_for(key);
-            rank += u64::from(inner.counts().take(at).sum::<u32>());
+            rank += u64::from(inner.child_entry_counts().take(at).sum::<u32>());
             node = inner.child(at);
         }
         let leaf = Leaf::load(self.memory, node);
@@ -231,8 +231,8 @@ impl<'a> TreeView<'a> {
         if left != others.end - others.start {
             return Ok(false);
         }
-        let mut cursor = self.cursor(mine.start);
-        let mut other = other.cursor(others.start);
+        let mut cursor = self.cursor_at_rank(mine.start);
+        let mut other = other.cursor_at_rank(others.start);
         loop {
             left = left.saturating_sub(cursor.skip_shared_leaf(&mut other) as u64);
             if left == 0 {
@@ -262,7 +262,7 @@ impl<'a> TreeView<'a> {
 
     /// Returns a cursor positioned before the entry with the given rank, or at the end if there is
     /// no such entry.
-    pub fn cursor(&self, rank: u64) -> Cursor<'a> {
+    pub fn cursor_at_rank(&self, rank: u64) -> Cursor<'a> {
         Cursor::new(self, rank.min(self.len()) as u32)
     }
 

@@ -144,14 +144,16 @@ impl Writer {
 
     pub fn store_leaf(&mut self, entries: &LeafEntries) -> Child {
         let version = self.version();
-        let block = self.arena.take(PoolKind::Leaves, leaf_size_in_units(entries.header(version)));
+        let block = self
+            .arena
+            .allocate_block(PoolKind::Leaves, leaf_size_in_units(entries.header(version)));
         entries.store(version, self.arena.memory().words(block));
         Child::leaf(block, entries.len(), entries.element_count())
     }
 
     /// Returns an editable copy of a leaf and discards the original.
     pub fn take_leaf(&mut self, leaf: Child) -> LeafEntries {
-        let entries = LeafEntries::of(Leaf::load(self.arena.memory(), leaf));
+        let entries = LeafEntries::from_leaf(Leaf::load(self.arena.memory(), leaf));
         self.discard_leaf(leaf);
         entries
     }
@@ -191,7 +193,8 @@ impl Writer {
         let old_units = leaf_size_in_units(old);
         let new_units = leaf_size_in_units(new);
         let is_own = old.version == version && old_units == new_units;
-        let target = if is_own { block } else { self.arena.take(PoolKind::Leaves, new_units) };
+        let target =
+            if is_own { block } else { self.arena.allocate_block(PoolKind::Leaves, new_units) };
         let from = self.arena.memory().words(block);
         let to = self.arena.memory().words(target);
         let start = first_entry_offset(old);
@@ -232,7 +235,7 @@ impl Writer {
         let block = if new == old {
             leaf.block
         } else {
-            self.arena.take(PoolKind::Leaves, leaf_size_in_units(new))
+            self.arena.allocate_block(PoolKind::Leaves, leaf_size_in_units(new))
         };
         let from = self.arena.memory().words(leaf.block);
         let to = self.arena.memory().words(block);
@@ -270,16 +273,17 @@ impl Writer {
     /// children.
     pub fn store_branch(&mut self, branch: &Branch, height: u8) -> Child {
         let version = self.version();
-        let encoded = EncodedSeparators::of(&branch.separators);
-        let separators = self.arena.take(PoolKind::Inner, encoded.size_in_units());
-        let block =
-            self.arena.take(PoolKind::Inner, inner_node_size_in_units(branch.len(), height));
+        let encoded = EncodedSeparators::from_keys(&branch.separators);
+        let separators = self.arena.allocate_block(PoolKind::Inner, encoded.size_in_units());
+        let block = self
+            .arena
+            .allocate_block(PoolKind::Inner, inner_node_size_in_units(branch.len(), height));
         let memory = self.arena.memory();
         encoded.store(version, memory.words(separators));
         inner::store(branch, height, version, memory.words(block));
         Child {
             block,
-            entries: branch.entries(),
+            entries: branch.total_entry_count(),
             elements: branch.element_count(),
             size: branch.len() as u32,
             separators,
@@ -308,7 +312,7 @@ impl Writer {
             return node;
         }
         let units = inner_node_size_in_units(node.size as usize, height);
-        let block = self.arena.take(PoolKind::Inner, units);
+        let block = self.arena.allocate_block(PoolKind::Inner, units);
         let memory = self.arena.memory();
         InnerNode::load(memory, node, height).copy_to(version, memory.words(block));
         self.garbage.retire(node.block, units, version);
@@ -367,8 +371,9 @@ impl Writer {
         let entries = node.entries - old.child(at).entries + left.entries + right.entries;
         let elements = node.elements - old.child(at).elements + left.elements + right.elements;
         let units = old.separators().size_in_units_with_key(separator);
-        let separators = self.arena.take(PoolKind::Inner, units);
-        let block = self.arena.take(PoolKind::Inner, inner_node_size_in_units(size + 1, height));
+        let separators = self.arena.allocate_block(PoolKind::Inner, units);
+        let block =
+            self.arena.allocate_block(PoolKind::Inner, inner_node_size_in_units(size + 1, height));
         let memory = self.arena.memory();
         let version = self.version();
         let old = InnerNode::load(memory, node, height);
@@ -382,10 +387,11 @@ impl Writer {
     /// one.
     fn store_split(&mut self, all: &Branch, middle: usize, height: u8) -> Branch {
         if all.len() <= FANOUT {
-            return Branch::of(self.store_branch(all, height));
+            return Branch::with_single_child(self.store_branch(all, height));
         }
-        let mut new = Branch::of(self.store_branch(&all.part(0..middle), height));
-        let right = self.store_branch(&all.part(middle..all.len()), height);
+        let mut new =
+            Branch::with_single_child(self.store_branch(&all.copy_range(0..middle), height));
+        let right = self.store_branch(&all.copy_range(middle..all.len()), height);
         new.push(all.separators.get(middle - 1), right);
         new
     }

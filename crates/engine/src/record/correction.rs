@@ -21,7 +21,8 @@ pub fn correct_single_bit(
     let in_header = 0..8 * HEADER_LENGTH.min(bytes.len());
     locate(bytes, salt, offset).into_iter().chain(in_header).find_map(|bit| {
         bytes[bit / 8] ^= 1 << (bit % 8);
-        let valid = Header::decode(bytes).ok().filter(|it| it.check(bytes, salt, offset).is_ok());
+        let valid =
+            Header::decode(bytes).ok().filter(|it| it.verify_record(bytes, salt, offset).is_ok());
         if valid.is_none() {
             bytes[bit / 8] ^= 1 << (bit % 8);
         }

@@ -23,7 +23,11 @@ impl<'a> PlainSetRecord<'a> {
     /// Decodes and verifies the record at the start of `bytes`, which were read from `offset` in a
     /// segment. Returns `None` if it is corrupt or does not qualify for the fast path.
     #[inline]
-    pub fn check(bytes: &'a [u8], salt: ChecksumSalt, offset: u64) -> Option<PlainSetRecord<'a>> {
+    pub fn decode_and_verify(
+        bytes: &'a [u8],
+        salt: ChecksumSalt,
+        offset: u64,
+    ) -> Option<PlainSetRecord<'a>> {
         let header: &[u8; HEADER_LENGTH] = bytes.first_chunk()?;
         let kind = header[24];
         let flags = header[25];
@@ -72,14 +76,14 @@ mod tests {
         let tag = SET.tag;
         let sequence = SET.sequence;
         let expected = PlainSetRecord { content: b"usernamejohnny", key_length: 8, tag, sequence };
-        assert_eq!(PlainSetRecord::check(&encoded(&SET), SALT, 64), Some(expected));
+        assert_eq!(PlainSetRecord::decode_and_verify(&encoded(&SET), SALT, 64), Some(expected));
         for other in [
             Record { expires_at: Some(UnixMillis(1)), ..SET },
             Record { key: b"", ..SET },
             Record { value: &[0; LONGEST as usize], ..SET },
             Record { kind: RecordKind::Deadline, value: &[0; 32], ..SET },
         ] {
-            assert_eq!(PlainSetRecord::check(&encoded(&other), SALT, 64), None);
+            assert_eq!(PlainSetRecord::decode_and_verify(&encoded(&other), SALT, 64), None);
         }
     }
 
@@ -89,9 +93,9 @@ mod tests {
         for bit in 0..8 * bytes.len() {
             let mut changed = bytes.clone();
             changed[bit / 8] ^= 1 << (bit % 8);
-            assert_eq!(PlainSetRecord::check(&changed, SALT, 64), None, "bit {bit}");
+            assert_eq!(PlainSetRecord::decode_and_verify(&changed, SALT, 64), None, "bit {bit}");
         }
-        assert_eq!(PlainSetRecord::check(&bytes, SALT, 72), None);
-        assert_eq!(PlainSetRecord::check(&bytes[..bytes.len() - 1], SALT, 64), None);
+        assert_eq!(PlainSetRecord::decode_and_verify(&bytes, SALT, 72), None);
+        assert_eq!(PlainSetRecord::decode_and_verify(&bytes[..bytes.len() - 1], SALT, 64), None);
     }
 }

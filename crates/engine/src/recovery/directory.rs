@@ -53,7 +53,7 @@ pub fn lock(options: &Options, directory: &Path) -> Result<(StorePaths, Box<dyn 
     if options.writers == ConcurrentWriters::Allowed {
         return Ok((names, Box::new(Unlocked)));
     }
-    let path = names.lock();
+    let path = names.lock_path();
     let deadline = disk.monotonic() + options.lock_timeout;
     loop {
         let taken = match options.access {
@@ -100,7 +100,7 @@ fn refuse_unfinished_copy(disk: &dyn Disk, directory: &Path) -> Result<()> {
         return Ok(());
     }
     let path = directory.to_owned();
-    match disk.lock_shared(&names.lock()) {
+    match disk.lock_shared(&names.lock_path()) {
         Err(LockError::Held(pid)) => Err(Error::Locked { path, pid }),
         _ => Err(Error::UnfinishedCopy { path }),
     }
@@ -154,13 +154,13 @@ impl FolderContents {
             }
             Err(error) => return Err(Error::io("list", names.folder(), error)),
         };
-        if files.iter().any(|file| names.manifest().ends_with(file)) {
+        if files.iter().any(|file| names.manifest_path().ends_with(file)) {
             return Ok(FolderContents::Store);
         }
         let mut foreign = Vec::new();
         let mut has_empty_log = false;
         for file in files {
-            if names.number(&file).is_none() {
+            if names.parse_file_number(&file).is_none() {
                 foreign.extend((!names.is_allowed_in_new_store(&file)).then_some(file));
                 continue;
             }
@@ -186,7 +186,7 @@ impl FolderContents {
     /// corrupt header, so a new store must not be created alongside it.
     fn may_be_corrupt_store(&self, names: &StorePaths) -> bool {
         let FolderContents::ForeignFiles(files) = self else { return false };
-        files.iter().any(|file| names.number(file).is_some())
+        files.iter().any(|file| names.parse_file_number(file).is_some())
     }
 }
 

@@ -22,13 +22,13 @@ pub(super) fn check_manifest_is_current(
     files: &[String],
     manifest: &Manifest,
 ) -> Result<()> {
-    for number in files.iter().filter_map(|file| names.number(file)) {
-        let path = names.segment(SegmentId(number));
+    for number in files.iter().filter_map(|file| names.parse_file_number(file)) {
+        let path = names.segment_path(SegmentId(number));
         if SegmentId(number) < manifest.next_segment || !has_records(disk, &path)? {
             continue;
         }
         let detail = format!("this manifest is older than segment {number}");
-        return Err(Error::corrupt(&names.manifest(), 0, detail));
+        return Err(Error::corrupt(&names.manifest_path(), 0, detail));
     }
     Ok(())
 }
@@ -69,7 +69,7 @@ pub(super) fn remove_leftover_files(
         {
             remove(&path)?;
         }
-        let Some(number) = names.number(file) else { continue };
+        let Some(number) = names.parse_file_number(file) else { continue };
         let known = manifest.segments.iter().any(|segment| segment.id.0 == number);
         let kvs1 = kvs1_logs.iter().any(|log| log.number() == number);
         if known || kvs1 {

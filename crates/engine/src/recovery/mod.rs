@@ -156,7 +156,7 @@ pub fn recover_with_progress(
         None => first_manifest(options, names, &files, &kvs1_logs, on_corruption)?,
     };
     if manifest.has_compression {
-        compression::require("a store with compressed values")?;
+        compression::ensure_available("a store with compressed values")?;
     }
     if manifest.origin == StoreOrigin::Kvs1Converting {
         // The KVS1 conversion was interrupted, so restart it from scratch.
@@ -208,7 +208,7 @@ pub fn recover_with_progress(
         };
         recovery.restore(names, checkpoint);
     }
-    segments.check_memory_budget();
+    segments.resize_cache_for_memory_budget();
     recovery.replay_all(progress)?;
     if options.writers == ConcurrentWriters::Allowed {
         snapshot::check_keyspaces_unchanged(disk, names, &manifest)?;
@@ -229,19 +229,19 @@ fn first_manifest(
     kvs1_logs: &[kvs1::Kvs1Log],
     on_corruption: CorruptionPolicy,
 ) -> Result<Manifest> {
-    for file in files.iter().filter(|file| names.number(file).is_some()) {
+    for file in files.iter().filter(|file| names.parse_file_number(file).is_some()) {
         // In the `logs` folder, a numbered file may be a KVS1 log instead of a segment.
         if !names.may_have_kvs1_logs() || is_segment(&*options.disk, &names.folder().join(file))? {
             let detail = "the manifest is missing while segments are there: it was lost, or a copy to this \
                           directory was interrupted";
-            return Err(Error::corrupt(&names.manifest(), 0, detail));
+            return Err(Error::corrupt(&names.manifest_path(), 0, detail));
         }
     }
     if options.create == Create::Never && kvs1_logs.is_empty() {
         return Err(Error::NoStore { path: names.directory().to_owned() });
     }
     // Segment numbering starts above every number already in use, including those of foreign files.
-    let newest = files.iter().filter_map(|file| names.number(file)).max().unwrap_or(0);
+    let newest = files.iter().filter_map(|file| names.parse_file_number(file)).max().unwrap_or(0);
     let converting = !kvs1_logs.is_empty();
     let manifest = Manifest {
         has_compression: false,
@@ -326,7 +326,7 @@ impl Recovery<'_> {
             }
             if manifest.has_compression
                 && entry.role == SegmentRole::Survivors
-                && let Some(segment) = self.segments.by_id(entry.id)
+                && let Some(segment) = self.segments.get_by_id(entry.id)
                 && let Err(error) = Dictionary::load(&segment, &mut dictionaries)
             {
                 self.handle_corruption(error)?;
@@ -338,13 +338,13 @@ impl Recovery<'_> {
     /// Fills the index from the checkpoint. An unreadable checkpoint is ignored.
     fn restore(&mut self, names: &StorePaths, checkpoint: Option<Checkpoint>) {
         let Some(checkpoint) = checkpoint else { return };
-        if checkpoint.removals > self.segments.keyspaces(Catalog::range_removal_count) {
+        if checkpoint.removals > self.segments.with_catalog(Catalog::range_removal_count) {
             // The checkpoint is newer than this manifest, so it cannot be used.
             return;
         }
         let place = |segment: &Arc<Segment>| {
             // Compaction may have truncated a sealed segment since the checkpoint was written.
-            let end = if segment.is_sealed() { segment.synced() } else { u64::MAX };
+            let end = if segment.is_sealed() { segment.synced_offset() } else { u64::MAX };
             (segment.id, (segment.slot, end))
         };
         let known: HashMap<_, _> = self.segments.all().iter().map(place).collect();
@@ -353,7 +353,7 @@ impl Recovery<'_> {
         let indexes = (&self.keyspaces, self.segments.hash_seed);
         let restored = checkpoint.restore(indexes, place, &path).and_then(|abandoned| {
             for record in &checkpoint.segments {
-                let Some(segment) = self.segments.by_id(record.id) else { continue };
+                let Some(segment) = self.segments.get_by_id(record.id) else { continue };
                 // The index restored from the checkpoint already points to this segment's synced
                 // records. Make them readable now, because another segment may be replayed first.
                 let synced = record.synced.min(known[&record.id].1);
@@ -364,7 +364,7 @@ impl Recovery<'_> {
         match restored {
             Ok(abandoned) => self.abandoned = abandoned,
             Err(_) => {
-                self.keyspaces = self.segments.keyspaces(Keyspaces::new);
+                self.keyspaces = self.segments.with_catalog(Keyspaces::new);
                 return;
             }
         }
@@ -374,7 +374,7 @@ impl Recovery<'_> {
         self.checkpointed = Some(checkpointed);
         self.newest = self.newest.max(checkpointed);
         for mut record in checkpoint.segments {
-            let Some(segment) = self.segments.by_id(record.id) else { continue };
+            let Some(segment) = self.segments.get_by_id(record.id) else { continue };
             let (_, end) = known[&record.id];
             (record.covered, record.synced) = (record.covered.min(end), record.synced.min(end));
             segment.add_usage(&record.usage);
@@ -414,7 +414,7 @@ impl Recovery<'_> {
             Some((id, last)) if id == segment.id => Ok(last == self.newest),
             // Every record that the checkpoint covers was synced before the checkpoint was written.
             _ if self.checkpointed == Some(self.newest) => Ok(true),
-            _ => match replay::last_sequence(segment, segment.end()) {
+            _ => match replay::last_sequence(segment, segment.end_offset()) {
                 Err(error) if error.is_corruption() => Ok(false),
                 last => Ok(last? == Some(self.newest)),
             },
@@ -443,7 +443,7 @@ impl Recovery<'_> {
         for segment in self.segments.all() {
             segment.set_applied_offset(replicas.applied_end_offset(&segment));
             let covered = self.checkpoint.get(&segment.id).map_or(HEADER_LENGTH, |it| it.covered);
-            self.report.bytes_replayed += segment.end().saturating_sub(covered);
+            self.report.bytes_replayed += segment.end_offset().saturating_sub(covered);
         }
         let mut active = None;
         let mut filled = Vec::new();
@@ -467,7 +467,7 @@ impl Recovery<'_> {
             } else {
                 // Seal this segment, so that the gap in sequence numbers before the next one is not
                 // mistaken for lost records.
-                last.set_synced_offset(last.end());
+                last.set_synced_offset(last.end_offset());
                 self.segments.seal(&[last])?;
             }
         }

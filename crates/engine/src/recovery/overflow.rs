@@ -55,20 +55,20 @@ impl Recovery<'_> {
     pub(super) fn remove_tombstones(&mut self) -> Result<()> {
         let mut key = Vec::new();
         for (segment, offsets) in std::mem::take(&mut self.tombstones) {
-            let segment = self.segments.by_id(segment).expect("the replay removes no segment");
+            let segment = self.segments.get_by_id(segment).expect("the replay removes no segment");
             for offset in offsets.into_iter().map(u64::from) {
                 // Pin once per iteration, here and in the next loop. Each change to an ordered
                 // index retires nodes, which cannot be freed while this thread stays pinned.
                 let guard = pin();
                 let location = segment.location(offset);
-                let number = segment.record(&guard, offset, |_, record| {
+                let number = segment.with_record(&guard, offset, |_, record| {
                     record.key.clone_into(&mut key);
                     record.keyspace
                 })?;
                 if !self.overflow.remove(number, &key, location)
                     && let Some(keyspace) = self.keyspaces.get(number, &guard)
                 {
-                    let hash = KeyHash::of(self.segments.hash_seed, &key);
+                    let hash = KeyHash::for_key(self.segments.hash_seed, &key);
                     keyspace.index.remove(hash, &key, location);
                 }
             }
@@ -80,7 +80,7 @@ impl Recovery<'_> {
                 if matches!(&keyspace.index, KeyIndex::Ordered(tree) if tree.is_at_key_limit()) {
                     return Err(Error::KeyspaceFull { number });
                 }
-                let hash = KeyHash::of(self.segments.hash_seed, &key);
+                let hash = KeyHash::for_key(self.segments.hash_seed, &key);
                 let records = LogKeyReader { segments: &self.segments, guard: &guard };
                 match keyspace.index.insert(hash, &key, target, &records) {
                     Err(error) if error.is_corruption() => self.handle_corruption(error)?,

@@ -54,7 +54,7 @@ impl Recovery<'_> {
                 && torn.is_none()
                 && !self.continues(previous, &segment)?
             {
-                torn = Some((Arc::clone(previous), previous.end()));
+                torn = Some((Arc::clone(previous), previous.end_offset()));
             }
             if let Some((first, offset)) = &torn {
                 self.discard_records(&segment, first, *offset)?;
@@ -80,7 +80,7 @@ impl Recovery<'_> {
             return Ok(self.options.writers == ConcurrentWriters::Excluded);
         };
         let first = record.sequence;
-        Ok(last_sequence(previous, previous.end())?.is_some_and(|last| last.next() == first))
+        Ok(last_sequence(previous, previous.end_offset())?.is_some_and(|last| last.next() == first))
     }
 
     /// Replays the part of a segment that the checkpoint does not cover.
@@ -93,7 +93,7 @@ impl Recovery<'_> {
         };
         let born_after = Sequence(segment.born.0.saturating_sub(1));
         let mut last = known.is_none().then_some(born_after);
-        let floor = segment.synced().max(known.map_or(0, |record| record.synced));
+        let floor = segment.synced_offset().max(known.map_or(0, |record| record.synced));
         let file = segment.file();
         let state = if segment.is_sealed() && self.on_corruption == CorruptionPolicy::Refuse {
             SegmentState::Sealed
@@ -115,7 +115,7 @@ impl Recovery<'_> {
         }
         if from >= scan_end {
             segment.set_end_offset(floor.max(HEADER_LENGTH).min(file.length().max(HEADER_LENGTH)));
-            segment.set_applied_offset(segment.end());
+            segment.set_applied_offset(segment.end_offset());
             return Ok(Ending::Whole);
         }
         segment.set_end_offset(file.length());
@@ -133,10 +133,10 @@ impl Recovery<'_> {
             let why = match scanner.step()? {
                 ScannerStep::Record { offset, length, record } => {
                     last = Some(record.sequence);
-                    let whole = tracker.follow(&record, offset + length);
+                    let whole = tracker.track_record(&record, offset + length);
                     if whole && batch.is_empty() && is_user_record(&record) {
                         self.update_record_stats(segment, &record);
-                        let coverage = CheckpointCoverage::of(offset, covered);
+                        let coverage = CheckpointCoverage::for_offset(offset, covered);
                         if coverage == CheckpointCoverage::Unknown
                             || segment.role == SegmentRole::Survivors
                         {
@@ -163,7 +163,7 @@ impl Recovery<'_> {
                 ScannerStep::Bad(why) => why,
             };
             let bad = scanner.offset();
-            let cut = tracker.start();
+            let cut = tracker.batch_start_offset();
             let side = if bad < floor { SyncStatus::Synced } else { SyncStatus::Unknown };
             let before = if bad == cut {
                 PrecedingRecords::WholeBatch
@@ -227,8 +227,8 @@ impl Recovery<'_> {
                 }
             }
         }
-        segment.set_synced_offset(scanner.known_synced_offset().min(tracker.start()));
-        self.set_durable_end(segment, tracker.start())?;
+        segment.set_synced_offset(scanner.known_synced_offset().min(tracker.batch_start_offset()));
+        self.set_durable_end(segment, tracker.batch_start_offset())?;
         Ok(ending)
     }
 
@@ -239,12 +239,12 @@ impl Recovery<'_> {
             return Ok(());
         }
         let file = segment.file();
-        let mut changed = end > segment.synced();
+        let mut changed = end > segment.synced_offset();
         if file.length() > end {
             file.truncate(end).map_err(|e| Error::io("truncate", &segment.path, e))?;
             changed = true;
         }
-        rewrite(segment, &*file, segment.synced(), end)?;
+        rewrite(segment, &*file, segment.synced_offset(), end)?;
         if changed {
             file.sync().map_err(|e| Error::io("sync", &segment.path, e))?;
         }
@@ -278,8 +278,8 @@ impl Recovery<'_> {
         scanner.expect_sequences_from(segment.born);
         let claims = |_, synced_to| synced_to > HEADER_LENGTH;
         let found = scanner.search_past_corruption(claims)?;
-        let proven =
-            segment.synced() > HEADER_LENGTH || matches!(found, ResyncOutcome::Record { .. });
+        let proven = segment.synced_offset() > HEADER_LENGTH
+            || matches!(found, ResyncOutcome::Record { .. });
         if proven || found == ResyncOutcome::Unclear {
             let detail = "records are missing that were synced, as later ones show";
             self.handle_corruption(Error::corrupt(&torn.path, offset, detail))?;

@@ -24,7 +24,9 @@ fn key(number: usize) -> String {
 fn filled(keys: usize) -> (SimDisk, KvStore, u64) {
     let disk = SimDisk::new();
     let store = open(&disk).unwrap();
-    let end = || store.contents().segments.all().first().map_or(HEADER_LENGTH, |first| first.end());
+    let end = || {
+        store.contents().segments.all().first().map_or(HEADER_LENGTH, |first| first.end_offset())
+    };
     let mut last = HEADER_LENGTH;
     for number in 0..keys {
         last = end();

@@ -23,7 +23,7 @@ use super::{ReplicatedLog, ReplicatedLogsGuard, for_each_write_record, read_ahea
 use crate::error::Result;
 use crate::ids::{EntryId, EntryIndex};
 use crate::log::Segment;
-use crate::log::commit::Change;
+use crate::log::commit::RecordIndexUpdate;
 use crate::log::misses::CacheMisses;
 use crate::ordered::{LOOKUP_BATCH_SIZE, PathHint, RecordContent};
 use crate::reclaim::{Guard, pin};
@@ -39,11 +39,11 @@ const APPLY_BATCH_SIZE: usize = 64;
 struct PendingEffects {
     /// All keys, concatenated.
     keys: Vec<u8>,
-    changes: Vec<(Range<usize>, Change)>,
+    changes: Vec<(Range<usize>, RecordIndexUpdate)>,
 }
 
 impl PendingEffects {
-    fn push(&mut self, key: &[u8], change: Change) {
+    fn push(&mut self, key: &[u8], change: RecordIndexUpdate) {
         let begin = self.keys.len();
         self.keys.extend_from_slice(key);
         self.changes.push((begin..self.keys.len(), change));
@@ -98,9 +98,9 @@ impl ReplicatedLog {
         loop {
             let mut places = {
                 let mut tables = core.replicas.lock();
-                let log = tables.replica(self.shard)?;
+                let log = tables.local_shard_log(self.shard)?;
                 let next = log.applied.map_or(EntryIndex(0), |applied| applied.index.next());
-                let due = log.places(next, up_to.next()).take(APPLY_BATCH_SIZE);
+                let due = log.entry_locations(next, up_to.next()).take(APPLY_BATCH_SIZE);
                 let due: Vec<EntryLocation> = due.collect();
                 // Advance the commit index before changing any keys, because compaction must
                 // persist it before discarding the records that these entries replace.
@@ -151,7 +151,7 @@ impl ReplicatedLog {
         let mut logs =
             ReplicatedLogsGuard::new(&core.contents, core.log_end.lock(), &core.replicas);
         logs.tables.mark_applied(self.shard, places);
-        let log = logs.tables.replica(self.shard)?;
+        let log = logs.tables.local_shard_log(self.shard)?;
         log.applied = Some(last.id);
         log.state.config = config.or(log.state.config.take());
         logs.update_applied_offsets(places.iter().map(|place| &place.segment));
@@ -164,27 +164,27 @@ impl ReplicatedLog {
         let core = self.store.core();
         let guard = pin();
         let mut config = None;
-        place.segment.record(&guard, place.offset, |_, record| {
+        place.segment.with_record(&guard, place.offset, |_, record| {
             let header = EntryHeader::decode(record.key).ok();
             let carries_config = header.is_some_and(|header| header.carries == PayloadKind::Config);
             config = carries_config.then(|| record.value.to_vec());
         })?;
         let mut gathered = PendingEffects::default();
         let shown = for_each_write_record(place, |record, offset, length| {
-            let change = Change {
+            let change = RecordIndexUpdate {
                 keyspace: record.keyspace,
                 hash: core.contents.hash(record.key),
                 location: place.segment.location(offset),
                 length,
                 sequence: record.sequence,
                 kind: record.kind,
-                content: RecordContent::of(record),
+                content: RecordContent::from_record(record),
                 old: None,
                 way: PathHint::UNKNOWN,
                 is_blind: false,
             };
             if let Some(deadline) = record.expires_at {
-                core.expirer.note(record.key, &change, deadline);
+                core.expirer.record_deadline(record.key, &change, deadline);
             }
             gathered.push(record.key, change);
             Ok(())
@@ -203,7 +203,9 @@ impl ReplicatedLogsGuard<'_> {
     ) {
         let mut seen = BTreeSet::new();
         for segment in segments.filter(|segment| seen.insert(segment.id)) {
-            segment.set_applied_offset(self.tables.applied_end_offset(segment.id, segment.end()));
+            segment.set_applied_offset(
+                self.tables.applied_end_offset(segment.id, segment.end_offset()),
+            );
         }
         let last = self.contents.segments.last_sequence();
         self.contents.segments.set_applied_sequence(self.tables.applied_sequence(last));

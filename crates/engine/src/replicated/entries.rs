@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::codec::{self, EntryHeader, PayloadKind, ReplicaMetadata, TruncatedRange};
 use super::tables::EntryLocation;
 use super::write::{RecordDraft, ReplicatedLogsGuard, WrittenBatch, write};
-use super::{LogResetWrites, NewEntry, Payload, ReplicatedLog};
+use super::{ChangesOnLogReset, NewEntry, Payload, ReplicatedLog};
 use crate::error::Result;
 use crate::ids::{EntryId, EntryIndex, Sequence, ShardId};
 use crate::limits::MAX_CONFIG_LENGTH;
@@ -68,7 +68,7 @@ impl ReplicatedLog {
     /// Returns [`Error::NoReplica`](crate::Error::NoReplica) if the replica has been removed.
     pub fn save_commit_index(&self, id: EntryId) -> Result<()> {
         let mut tables = self.store.core().replicas.lock();
-        let state = &mut tables.replica(self.shard)?.state;
+        let state = &mut tables.local_shard_log(self.shard)?.state;
         if state.committed.is_none_or(|old| old.index < id.index) {
             state.committed = Some(id);
         }
@@ -79,7 +79,7 @@ impl ReplicatedLog {
     /// log is empty, `base` counts as applied and purged, and `config` is the current
     /// configuration.
     pub fn reset(&self, base: EntryId, config: Option<(EntryId, &[u8])>) -> Result<()> {
-        self.reset_with_writes(base, config, &LogResetWrites::default())
+        self.reset_with_writes(base, config, &ChangesOnLogReset::default())
     }
 
     /// Resets the log like [`reset`](ReplicatedLog::reset) and atomically applies `writes`. After a
@@ -88,7 +88,7 @@ impl ReplicatedLog {
         &self,
         base: EntryId,
         config: Option<(EntryId, &[u8])>,
-        writes: &LogResetWrites,
+        writes: &ChangesOnLogReset,
     ) -> Result<()> {
         let core = self.store.core();
         if let Some((_, bytes)) = config {
@@ -117,10 +117,10 @@ impl ReplicatedLogsGuard<'_> {
         values: &mut ReusedValues,
         user_bytes: &AtomicU64,
     ) -> Result<()> {
-        let log = self.tables.replica(shard)?;
-        let next = log.last().map_or(EntryIndex(0), |last| last.index.next());
+        let log = self.tables.local_shard_log(shard)?;
+        let next = log.last_entry_id().map_or(EntryIndex(0), |last| last.index.next());
         // A log that never had an entry may start at any index.
-        let is_next = entry.id.index == next || log.last().is_none();
+        let is_next = entry.id.index == next || log.last_entry_id().is_none();
         assert!(is_next, "entry {} is appended where {} is due", entry.id, next.0);
         let (carries, config) = match entry.payload {
             Payload::NoOp => (PayloadKind::Nothing, &[][..]),
@@ -160,7 +160,7 @@ impl ReplicatedLogsGuard<'_> {
         shard: ShardId,
         last: Option<EntryIndex>,
     ) -> Result<()> {
-        let log = self.tables.replica(shard)?;
+        let log = self.tables.local_shard_log(shard)?;
         let kept =
             last.map_or(0, |last| log.count_entries_before(EntryIndex(last.0.saturating_add(1))));
         let Some(first) = log.entries.get(kept) else { return Ok(()) };
@@ -180,12 +180,12 @@ impl ReplicatedLogsGuard<'_> {
     }
 
     pub(super) fn purge_entries(&mut self, shard: ShardId, up_to: EntryId) -> Result<()> {
-        let log = self.tables.replica(shard)?;
+        let log = self.tables.local_shard_log(shard)?;
         if log.state.purged.is_some_and(|purged| purged.index >= up_to.index) {
             return Ok(());
         }
         let next = log.applied.map_or(EntryIndex(0), |applied| applied.index.next());
-        let unapplied = log.places(next, up_to.index.next()).next();
+        let unapplied = log.entry_locations(next, up_to.index.next()).next();
         assert!(unapplied.is_none(), "only what is applied is purged");
         let state = ReplicaMetadata { purged: Some(up_to), ..log.state.clone() };
         self.write_state(shard, state)?;
@@ -198,17 +198,17 @@ impl ReplicatedLogsGuard<'_> {
     pub(super) fn clear_entries(
         &mut self,
         shard: ShardId,
-        writes: &LogResetWrites,
+        writes: &ChangesOnLogReset,
         change: impl FnOnce(&mut ReplicaMetadata, Option<EntryId>),
     ) -> Result<()> {
-        let log = self.tables.replica(shard)?;
+        let log = self.tables.local_shard_log(shard)?;
         let mut state = log.state.clone();
         let kept = log.applied_entry_count();
         if let Some(first) = log.entries.get(kept) {
             state.dead.push(dead_from(&self.contents.segments, first.first));
         }
         let last_applied = log.entries.get(kept.wrapping_sub(1)).map(|place| place.id.index);
-        change(&mut state, log.last());
+        change(&mut state, log.last_entry_id());
         let mut states = vec![(shard, state)];
         let left =
             |other: &ShardId| Some((*other, self.tables.metadata_for_leftover_keys(*other)?));

@@ -161,7 +161,7 @@ impl EntryLocations {
     }
 
     /// Returns the approximate memory usage in bytes.
-    pub fn memory(&self) -> usize {
+    pub fn memory_usage(&self) -> usize {
         self.memory + self.count() * size_of::<Item>()
     }
 

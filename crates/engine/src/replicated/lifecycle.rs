@@ -1,6 +1,6 @@
 //! Creates, splits and removes the replicated log of a shard.
 
-use super::LogResetWrites;
+use super::ChangesOnLogReset;
 use super::codec::{ReplicaMetadata, ReplicaPresence};
 use super::tables::ReplicaTables;
 use super::write::{RecordDraft, ReplicatedLogsGuard, write};
@@ -41,7 +41,7 @@ impl ReplicatedLogsGuard<'_> {
         into: ShardId,
         config: &[u8],
     ) -> Result<()> {
-        let log = self.tables.replica(shard)?;
+        let log = self.tables.local_shard_log(shard)?;
         // Write the states of the old and the new shard atomically. If recovery found the new
         // shard's log together with an outdated state of `shard`, it would reapply old entries on
         // top of the new shard's later writes.
@@ -71,7 +71,7 @@ impl ReplicatedLogsGuard<'_> {
 
     pub(super) fn remove_replica(&mut self, shard: ShardId) -> Result<()> {
         let until = self.contents.segments.last_sequence();
-        self.clear_entries(shard, &LogResetWrites::default(), |state, last| {
+        self.clear_entries(shard, &ChangesOnLogReset::default(), |state, last| {
             // The commit index is kept, so that applied entries stay applied after recovery.
             *state = ReplicaMetadata {
                 presence: ReplicaPresence::Gone,

@@ -97,7 +97,7 @@ pub struct LoggedEntry {
 
 /// Additional changes to write atomically with a log [reset](ReplicatedLog::reset_with_writes).
 #[derive(Clone, Debug, Default)]
-pub struct LogResetWrites {
+pub struct ChangesOnLogReset {
     /// Writes that become visible immediately, without going through a log entry.
     pub effects: WriteBatch,
     /// Shards that have no replica on this node but may have keys stored here.
@@ -148,7 +148,7 @@ impl KvStore {
 
     /// Returns the replicated log of `shard`, or `None` if this node has no replica of it.
     pub fn existing_replica(&self, shard: ShardId) -> Option<ReplicatedLog> {
-        let is_here = self.core().replicas.lock().replica(shard).is_ok();
+        let is_here = self.core().replicas.lock().local_shard_log(shard).is_ok();
         is_here.then(|| ReplicatedLog { store: self.clone(), shard })
     }
 
@@ -215,7 +215,7 @@ impl KvStore {
         logs.sort_by_key(|segment| Reverse(segment.id));
         let mut length = 0;
         let behind = logs.iter().find(|segment| {
-            length += segment.end();
+            length += segment.end_offset();
             length > bytes
         });
         behind
@@ -227,7 +227,7 @@ impl KvStore {
     pub fn entry_memory_by_shard(&self) -> BTreeMap<ShardId, u64> {
         let tables = self.core().replicas.lock();
         let here = tables.shards.iter().filter(|(_, log)| log.has_local_replica());
-        here.map(|(shard, log)| (*shard, log.entries.memory() as u64)).collect()
+        here.map(|(shard, log)| (*shard, log.entries.memory_usage() as u64)).collect()
     }
 
     /// Returns the shards that have a replica on this node.
@@ -250,11 +250,11 @@ impl ReplicatedLog {
     /// Returns [`Error::NoReplica`] if the replica has been removed.
     pub fn state(&self) -> Result<ReplicatedState> {
         let mut tables = self.store.core().replicas.lock();
-        let log = tables.replica(self.shard)?;
+        let log = tables.local_shard_log(self.shard)?;
         Ok(ReplicatedState {
             vote: (!log.state.vote.is_empty()).then(|| log.state.vote.clone()),
             purged: log.state.purged,
-            last: log.last(),
+            last: log.last_entry_id(),
             committed: log.state.committed,
             applied: log.applied,
             config: log.state.config.clone(),
@@ -303,8 +303,8 @@ impl ReplicatedLog {
     /// Returns [`Error::NoReplica`] if the replica has been removed.
     pub fn entry_id_at(&self, index: EntryIndex) -> Result<Option<EntryId>> {
         let mut tables = self.store.core().replicas.lock();
-        let log = tables.replica(self.shard)?;
-        Ok(log.place(index).map(|place| place.id))
+        let log = tables.local_shard_log(self.shard)?;
+        Ok(log.entry_location(index).map(|place| place.id))
     }
 
     /// Reads the entries in `indexes`, stopping at roughly `max_bytes` of records. The first entry
@@ -319,12 +319,12 @@ impl ReplicatedLog {
         let mut bytes = 0;
         let places: Vec<EntryLocation> = {
             let mut tables = core.replicas.lock();
-            let log = tables.replica(self.shard)?;
+            let log = tables.local_shard_log(self.shard)?;
             let fits = |place: &EntryLocation| {
                 bytes += place.total_read_bytes();
                 bytes <= max_bytes || bytes == place.total_read_bytes()
             };
-            log.places(indexes.start, indexes.end).take_while(fits).collect()
+            log.entry_locations(indexes.start, indexes.end).take_while(fits).collect()
         };
         read_ahead(&places);
         places.iter().map(read_entry).collect()
@@ -337,7 +337,7 @@ impl ReplicatedLog {
     /// Returns [`Error::NoReplica`] if the replica has been removed.
     pub fn total_bytes_from(&self, index: EntryIndex) -> Result<u64> {
         let mut tables = self.store.core().replicas.lock();
-        let log = tables.replica(self.shard)?;
+        let log = tables.local_shard_log(self.shard)?;
         Ok(log.entries.total_bytes_from(log.count_entries_before(index)))
     }
 
@@ -345,7 +345,7 @@ impl ReplicatedLog {
     ///
     /// # Errors
     /// Fails if an existing record that may belong to one of the keys cannot be read.
-    pub fn check(&self, effects: &WriteBatch) -> Result<()> {
+    pub fn check_keys_readable(&self, effects: &WriteBatch) -> Result<()> {
         self.store.core().writer.check_keys_readable(&effects.to_vec())
     }
 
@@ -385,7 +385,7 @@ pub(crate) fn read_entry(location: &EntryLocation) -> Result<LoggedEntry> {
     let guard = pin();
     let mut header = None;
     let mut config = Vec::new();
-    location.segment.record(&guard, location.offset, |_, record| {
+    location.segment.with_record(&guard, location.offset, |_, record| {
         header = (record.kind == RecordKind::Entry).then(|| EntryHeader::decode(record.key));
         config = record.value.to_vec();
     })?;
@@ -403,7 +403,7 @@ pub(crate) fn read_entry(location: &EntryLocation) -> Result<LoggedEntry> {
                 batch.in_keyspace(record.keyspace);
                 let tag = record.tag;
                 let expires_at = record.expires_at;
-                if let Some(value) = ValuePointer::of(record) {
+                if let Some(value) = ValuePointer::from_record(record) {
                     let value = &read_value(location, value)?;
                     batch.push(record.key, WriteEffect::Set { value, tag, expires_at });
                     return Ok(());
@@ -429,7 +429,7 @@ fn read_value(entry: &EntryLocation, place: ValuePointer) -> Result<Vec<u8>> {
         let detail = "the value that the entry refers to is missing";
         Error::corrupt(&entry.segment.path, entry.offset, detail)
     };
-    let value = held.ok_or_else(lost)?.segment.record(&pin(), place.offset, |_, record| {
+    let value = held.ok_or_else(lost)?.segment.with_record(&pin(), place.offset, |_, record| {
         (record.sequence == place.sequence).then(|| record.value.to_vec())
     })?;
     value.ok_or_else(lost)
@@ -449,7 +449,7 @@ pub fn for_each_write_record(
         let mut shown = None;
         // Pin the epoch separately for each record. A single long pin would prevent old index nodes
         // from being freed while the entry is replayed.
-        place.segment.record(&pin(), offset, |header, record| {
+        place.segment.with_record(&pin(), offset, |header, record| {
             length = header.record_length();
             shown = Some(match shown {
                 None => show(record, offset, length),

@@ -46,7 +46,7 @@ pub enum CheckpointCoverage {
 impl CheckpointCoverage {
     /// Classifies the record at `offset`, given that the checkpoint covers its segment up to the
     /// offset `covered_end`.
-    pub fn of(offset: u64, covered_end: u64) -> CheckpointCoverage {
+    pub fn for_offset(offset: u64, covered_end: u64) -> CheckpointCoverage {
         if offset < covered_end {
             CheckpointCoverage::Reflected
         } else {
@@ -156,7 +156,7 @@ impl FoundLog {
 
 impl ReplayedLogs {
     /// Processes a replayed entry, and returns the entries that are now ready to be applied.
-    pub fn entry(
+    pub fn replay_entry(
         &mut self,
         shard: ShardId,
         location: EntryLocation,
@@ -171,7 +171,7 @@ impl ReplayedLogs {
     }
 
     /// Processes a replayed state record, and returns the entries that are now ready to be applied.
-    pub fn state(
+    pub fn replay_state_record(
         &mut self,
         shard: ShardId,
         state: ReplicaMetadata,
@@ -258,7 +258,8 @@ fn without_truncations(mut state: ReplicaMetadata) -> ReplicaMetadata {
 fn find_config(log: &mut ShardLog) -> Result<()> {
     let next = log.applied.map_or(EntryIndex(0), |applied| applied.index.next());
     let known = log.state.config.as_ref().map_or(EntryIndex(0), |(id, _)| id.index.next());
-    let newest = log.places(known, next).rfind(|place| place.carries == PayloadKind::Config);
+    let newest =
+        log.entry_locations(known, next).rfind(|place| place.carries == PayloadKind::Config);
     if let Some(place) = newest
         && let LoggedPayload::Config(bytes) = read_entry(&place)?.payload
     {

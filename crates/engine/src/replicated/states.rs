@@ -8,7 +8,7 @@ use super::write::{RecordDraft, ReplicatedLogsGuard, WrittenBatch, write};
 use crate::error::Result;
 use crate::ids::{Sequence, ShardId};
 use crate::log::append::{RecordPlacement, space_claim_for_batch};
-use crate::log::commit::Change;
+use crate::log::commit::RecordIndexUpdate;
 use crate::log::{Operation, Segment, WriteEffect};
 use crate::manifest::SegmentRole;
 use crate::ordered::{PathHint, RecordContent};
@@ -24,7 +24,7 @@ impl ReplicatedLogsGuard<'_> {
         shard: ShardId,
         change: impl FnOnce(&mut ReplicaMetadata),
     ) -> Result<()> {
-        let mut state = self.tables.replica(shard)?.state.clone();
+        let mut state = self.tables.local_shard_log(shard)?.state.clone();
         change(&mut state);
         self.write_state(shard, state)
     }
@@ -71,7 +71,7 @@ impl ReplicatedLogsGuard<'_> {
                     let location = segment.location(offset);
                     let old = None;
                     let way = PathHint::UNKNOWN;
-                    let change = Change {
+                    let change = RecordIndexUpdate {
                         keyspace,
                         hash,
                         location,

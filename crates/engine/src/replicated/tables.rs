@@ -50,12 +50,12 @@ impl ShardLog {
     }
 
     /// Returns the ID of the last entry in the log, even if that entry has been purged.
-    pub fn last(&self) -> Option<EntryId> {
+    pub fn last_entry_id(&self) -> Option<EntryId> {
         self.entries.last_id().or(self.state.purged)
     }
 
     /// Returns the location of the entry at `index`, or `None` if it is not retained.
-    pub fn place(&self, index: EntryIndex) -> Option<EntryLocation> {
+    pub fn entry_location(&self, index: EntryIndex) -> Option<EntryLocation> {
         let first = self.entries.first_id()?.index;
         self.entries.get(usize::try_from(index.0.checked_sub(first.0)?).ok()?)
     }
@@ -72,7 +72,7 @@ impl ShardLog {
     }
 
     /// Iterates over the locations of the entries with indexes in `from..to`.
-    pub fn places(
+    pub fn entry_locations(
         &self,
         from: EntryIndex,
         to: EntryIndex,
@@ -127,7 +127,8 @@ impl ReplicaTables {
         for place in locations {
             self.pending.remove(&pending_key(place));
         }
-        let after = |last: &EntryLocation| self.shards.get(&shard)?.place(last.id.index.next());
+        let after =
+            |last: &EntryLocation| self.shards.get(&shard)?.entry_location(last.id.index.next());
         if let Some(next) = locations.last().and_then(after) {
             self.pending.insert(pending_key(&next));
         }
@@ -211,10 +212,10 @@ impl Replicas {
     /// its records outside replicated entries have been applied.
     pub fn applied_end_offset(&self, segment: &Segment) -> u64 {
         if !self.is_in_use() {
-            return segment.end();
+            return segment.end_offset();
         }
         let tables = self.lock();
-        tables.applied_end_offset(segment.id, segment.end())
+        tables.applied_end_offset(segment.id, segment.end_offset())
     }
 
     /// Returns the sequence number up to which all records have been applied to the index. Records
@@ -239,7 +240,8 @@ impl Replicas {
             return true;
         }
         let tables = self.lock();
-        let is_synced = tables.newest_state.as_ref().is_none_or(|(at, end)| at.synced() >= *end);
+        let is_synced =
+            tables.newest_state.as_ref().is_none_or(|(at, end)| at.synced_offset() >= *end);
         is_synced && tables.states_from.is_some_and(|from| segment.id < from)
     }
 

@@ -105,7 +105,10 @@ pub(super) fn write(appender: &mut Appender, records: &[RecordDraft<'_>]) -> Res
 
 impl ReplicaTables {
     /// Returns the log of `shard`, or an error if this node has no replica of it.
-    pub(super) fn replica(&mut self, shard: ShardId) -> Result<&mut super::tables::ShardLog> {
+    pub(super) fn local_shard_log(
+        &mut self,
+        shard: ShardId,
+    ) -> Result<&mut super::tables::ShardLog> {
         let log = self.shards.get_mut(&shard).filter(|log| log.has_local_replica());
         log.ok_or(Error::NoReplica { shard })
     }

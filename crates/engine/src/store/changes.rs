@@ -113,7 +113,7 @@ impl Changes {
     }
 
     fn is_in_open_segment(&self) -> bool {
-        let segment = self.place.and_then(|(id, _)| self.store.contents().segments.by_id(id));
+        let segment = self.place.and_then(|(id, _)| self.store.contents().segments.get_by_id(id));
         segment.is_some_and(|segment| !segment.is_sealed())
     }
 
@@ -123,7 +123,7 @@ impl Changes {
         log.retain(|segment| segment.role == SegmentRole::Log && segment.total_record_bytes() > 0);
         if let Some((id, offset)) = self.place {
             let start = |segment: &Segment| if segment.id == id { offset } else { HEADER_LENGTH };
-            log.retain(|segment| segment.id >= id && start(segment) < segment.end());
+            log.retain(|segment| segment.id >= id && start(segment) < segment.end_offset());
             return Ok(log.first().map(|segment| (Arc::clone(segment), start(segment))));
         }
         for segment in log.iter().rev() {
@@ -137,7 +137,7 @@ impl Changes {
     /// Reads changes starting at `offset`, stopping at the sequence number `newest`.
     fn read_segment(&mut self, segment: &Segment, offset: u64, newest: Sequence) -> Result<()> {
         let file = segment.file();
-        let mut scanner = Scanner::new(segment, &*file, offset, segment.end());
+        let mut scanner = Scanner::new(segment, &*file, offset, segment.end_offset());
         let mut bytes = 0;
         while bytes < READ_AHEAD && self.last_read < newest {
             let start = scanner.offset();

@@ -96,9 +96,10 @@ impl StoreCore {
         let mut manifest_is_current = !clock_changed;
         if let Some(active) = active {
             let file = active.file();
-            if file.length() != active.end() {
+            if file.length() != active.end_offset() {
                 // Truncate the preallocated space first, because the following steps may need it.
-                file.truncate(active.end()).map_err(|e| Error::io("truncate", &active.path, e))?;
+                file.truncate(active.end_offset())
+                    .map_err(|e| Error::io("truncate", &active.path, e))?;
                 file.sync().map_err(|e| Error::io("sync", &active.path, e))?;
                 manifest_is_current = false;
             }

@@ -80,7 +80,7 @@ impl StoreContents {
     }
 
     pub fn hash(&self, key: &[u8]) -> KeyHash {
-        KeyHash::of(self.segments.hash_seed, key)
+        KeyHash::for_key(self.segments.hash_seed, key)
     }
 
     /// Returns the keyspace with the given number.
@@ -138,7 +138,7 @@ impl StoreContents {
             if self.segments.memory.is_exceeded() {
                 load_if_cold(&self.segments, keyspace, location, &guard);
             }
-            segment.record(&guard, location.offset(), |_, record| {
+            segment.with_record(&guard, location.offset(), |_, record| {
                 if record.key != key {
                     return false;
                 }
@@ -156,14 +156,14 @@ impl StoreContents {
     /// # Errors
     /// Returns [`Error::Corrupt`] or [`Error::Io`] if the record cannot be read.
     #[inline]
-    pub fn read_if<R>(
+    pub fn read_record_if_wanted<R>(
         &self,
         guard: &Guard,
         location: Location,
         is_wanted: impl Fn(&Record<'_>) -> bool,
         mut take: impl FnMut(&Record<'_>) -> R,
     ) -> Result<Option<R>> {
-        self.segment(location, guard).record(guard, location.offset(), |_, record| {
+        self.segment(location, guard).with_record(guard, location.offset(), |_, record| {
             if is_wanted(record) { self.with_value(guard, record, &mut take) } else { Ok(None) }
         })?
     }
@@ -178,7 +178,7 @@ impl StoreContents {
     ) -> Result<Option<(Location, u64)>> {
         let mut length = 0;
         let found = keyspace.index.find(guard, hash, key, |location| {
-            let found = self.match_key(location, key, guard)?;
+            let found = self.metadata_if_key_matches(location, key, guard)?;
             length = found.map_or(0, |found| found.length);
             Ok::<_, Error>(found.is_some())
         });
@@ -247,7 +247,7 @@ impl StoreContents {
     /// # Errors
     /// Returns [`Error::NotInMemory`] if this thread must not block and some of the records are not
     /// in the page cache.
-    pub fn require(
+    pub fn prepare_record_reads(
         &self,
         keyspace: &KeyspaceState,
         locations: &[Location],
@@ -278,7 +278,7 @@ impl StoreContents {
     }
 
     /// Returns the metadata of the record at `location` if that record belongs to `key`.
-    pub fn match_key(
+    pub fn metadata_if_key_matches(
         &self,
         location: Location,
         key: &[u8],
@@ -288,12 +288,12 @@ impl StoreContents {
     }
 
     /// Copies a record into an owned `Entry` for the caller.
-    pub fn entry(&self, record: &Record<'_>) -> Entry {
-        self.copy(EntryRef::from_record(record))
+    pub fn copy_record_to_entry(&self, record: &Record<'_>) -> Entry {
+        self.copy_entry(EntryRef::from_record(record))
     }
 
     /// Copies a borrowed entry, converting its expiry time to wall-clock time.
-    pub fn copy(&self, entry: EntryRef<'_>) -> Entry {
+    pub fn copy_entry(&self, entry: EntryRef<'_>) -> Entry {
         let wall_time = |at| self.segments.clock.to_wall_time(at);
         Entry {
             key: entry.key.to_vec(),

@@ -78,7 +78,7 @@ impl StoreCore {
         active: Option<Arc<Segment>>,
         replicas: Replicas,
     ) -> StoreCore {
-        segments.reserve.set_quotas(segments.shares(0));
+        segments.reserve.set_quotas(segments.reserve_quotas(0));
         let replicas = Arc::new(replicas);
         let signals = Arc::new(Signals::default());
         let contents = Arc::new(StoreContents::new(segments.clone(), keyspaces, options.access));

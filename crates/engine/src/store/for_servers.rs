@@ -79,7 +79,7 @@ impl KvStore {
     }
 
     /// Returns the store's disk and the folder that contains its log.
-    pub fn place(&self) -> (&Arc<dyn Disk>, &Path) {
+    pub fn disk_and_log_folder(&self) -> (&Arc<dyn Disk>, &Path) {
         let segments = &self.contents().segments;
         (&segments.disk, segments.names.folder())
     }
@@ -118,7 +118,7 @@ impl KvStore {
     /// Changes [`Options::memory_budget`] while the store is open.
     pub fn set_memory_budget(&self, bytes: u64) {
         self.contents().segments.memory.set(bytes);
-        self.contents().segments.check_memory_budget();
+        self.contents().segments.resize_cache_for_memory_budget();
     }
 
     /// Returns whether the log is larger than the memory budget, in which case reads may have to go
@@ -130,7 +130,7 @@ impl KvStore {
 
     /// Returns the memory used by the record cache in bytes.
     pub fn cache_bytes(&self) -> u64 {
-        self.contents().segments.memory.cache().map_or(0, |cache| cache.bytes())
+        self.contents().segments.memory.cache().map_or(0, |cache| cache.memory_usage())
     }
 
     /// Loads records that another thread did not find in memory. They remain cached for a while
@@ -245,7 +245,7 @@ impl KvStore {
     /// # Errors
     /// Returns [`Error::Closed`] if the store is closed, or [`Error::Io`] if the disk cannot be
     /// queried.
-    pub fn space(&self) -> Result<DiskSpaceStats> {
+    pub fn disk_space_stats(&self) -> Result<DiskSpaceStats> {
         let core = self.core();
         core.contents.check_open()?;
         let reserve = &core.contents.segments.reserve;
@@ -293,7 +293,7 @@ impl KvStore {
             }
             // Count the garbage again before updates are rejected, because the last count was taken
             // before the write that used up the space.
-            segments.reserve.set_quotas(segments.shares(0));
+            segments.reserve.set_quotas(segments.reserve_quotas(0));
             return segments.reserve.fullness();
         }
         // There is no maintenance thread, so restore the disk reserve here. Writers should not wait
@@ -320,13 +320,13 @@ impl KvStore {
         const AMPLE_SPACE: u64 = 1 << 30;
         let segments = &self.contents().segments;
         let reserve = &segments.reserve;
-        let Ok(space) = self.space() else { return };
+        let Ok(space) = self.disk_space_stats() else { return };
         let is_needed = space.free.saturating_add(space.reserved) <= AMPLE_SPACE
             && !self.core().compactor.saves_space.load(Ordering::Relaxed);
         let bytes = if is_needed { bytes() } else { 0 };
         let mut has_changed = false;
         if bytes > 0 || reserve.bulk_removal_bytes() > 0 {
-            reserve.set_quotas(segments.shares(0));
+            reserve.set_quotas(segments.reserve_quotas(0));
             has_changed = reserve.resize_for_bulk_removal(bytes);
         }
         let may_be_oversized = reserve.allow_shrinking();
@@ -349,9 +349,9 @@ impl KvStore {
     pub fn request_space(&self, claim: SpaceClaim, bytes: u64) -> bool {
         let segments = &self.contents().segments;
         if self.core().options.maintenance != Maintenance::Background {
-            return bytes <= segments.reserve.measure_available_space().now(claim);
+            return bytes <= segments.reserve.measure_available_space().available_now(claim);
         }
-        segments.reserve.set_quotas(segments.shares(0));
+        segments.reserve.set_quotas(segments.reserve_quotas(0));
         let will_fit = segments.reserve.request_space(claim, bytes);
         self.wake_compaction();
         will_fit
@@ -536,7 +536,7 @@ impl Keyspace {
         let core = self.core();
         let keyspace = &*self.state;
         core.contents.check_open()?;
-        let _pause = blind::complete(&core.contents.segments, keyspace);
+        let _pause = blind::keep_index_complete(&core.contents.segments, keyspace);
         let _index = keyspace.index.lock();
         let guard = pin();
         keys.into_iter().try_fold(keyspace.index.len(), |others, key| {

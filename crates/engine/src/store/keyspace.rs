@@ -85,7 +85,7 @@ impl Keyspace {
 
     /// Returns the keyspace's current name, or `None` if it has been dropped.
     pub fn name(&self) -> Option<String> {
-        self.contents().segments.keyspaces(|catalog| catalog.name(self.number()))
+        self.contents().segments.with_catalog(|catalog| catalog.name(self.number()))
     }
 
     pub(crate) fn core(&self) -> &StoreCore {
@@ -120,7 +120,8 @@ impl Keyspace {
     }
 
     fn entry_of(&self, key: &[u8]) -> Result<Option<Entry>> {
-        self.contents().read(&self.state, key, |record| self.contents().entry(record))
+        self.contents()
+            .read(&self.state, key, |record| self.contents().copy_record_to_entry(record))
     }
 
     /// Returns the value of `key`, or `None` if the key does not exist. Values of 4 KiB or more are

@@ -198,7 +198,7 @@ impl KvStore {
             kvs1::convert(&core, &logs)?;
         }
         core.checkpointer.replayed.store(found.report.bytes_replayed, Ordering::Relaxed);
-        core.contents.segments.check_memory_budget();
+        core.contents.segments.resize_cache_for_memory_budget();
         let threads = match core.options.maintenance {
             Maintenance::Background => BackgroundThreads::start(&core)
                 .map_err(|error| Error::io("start a thread for", directory, error))?,

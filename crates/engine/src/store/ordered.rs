@@ -196,7 +196,10 @@ impl Keyspace {
     /// # Errors
     /// In addition to the usual read errors, returns any error from `read`.
     #[cfg(feature = "server")]
-    pub fn in_order<T>(&self, mut read: impl FnMut(&OrderedView<'_>) -> Result<T>) -> Result<T> {
+    pub fn with_ordered_view<T>(
+        &self,
+        mut read: impl FnMut(&OrderedView<'_>) -> Result<T>,
+    ) -> Result<T> {
         let contents = self.contents();
         self.search_tree(|tree, records| {
             read(&OrderedView::new(contents, tree.view(records.guard), records))
@@ -234,5 +237,5 @@ pub(super) fn key_at_rank(
 ) -> Result<Option<Vec<u8>>> {
     let Some(location) = tree.nth(rank) else { return Ok(None) };
     let segment = contents.segment(location, guard);
-    segment.record(guard, location.offset(), |_, record| Some(record.key.to_vec()))
+    segment.with_record(guard, location.offset(), |_, record| Some(record.key.to_vec()))
 }

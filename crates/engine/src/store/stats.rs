@@ -81,15 +81,16 @@ impl Stats {
             index_bytes: core.contents.keyspaces.index_bytes(),
             user_bytes_written: load(&core.writer.user_bytes),
             bytes_appended: core.log_end.appended_bytes(),
-            bytes_written: core.log_end.written() + load(&core.checkpointer.bytes_written),
+            bytes_written: core.log_end.total_bytes_written()
+                + load(&core.checkpointer.bytes_written),
             gathered_bytes: load(&core.compactor.gathered),
             compaction_debt: stale_bytes.saturating_sub(allowed),
             backpressure_time: core.contents.segments.credit.time_under_backpressure(),
             expiring_records: sum(|s| s.usage().expiring),
             expired_keys: load(&core.expirer.removed),
             memory_budget: memory.bytes(),
-            cache_bytes: memory.cache().map_or(0, RecordCache::bytes),
-            cached_records: memory.cache().map_or(0, RecordCache::records),
+            cache_bytes: memory.cache().map_or(0, RecordCache::memory_usage),
+            cached_records: memory.cache().map_or(0, RecordCache::record_count),
             disk_reads: load(&memory.disk_reads),
         }
     }

@@ -25,7 +25,7 @@ use crate::error::{Error, Result};
 use crate::expiry::Expirer;
 use crate::ids::{KeyspaceNumber, Sequence};
 use crate::log::append::{RecordPlacement, space_claim_for_batch};
-use crate::log::commit::{Change, CompletionNotifier, UnsyncedBatch};
+use crate::log::commit::{CompletionNotifier, RecordIndexUpdate, UnsyncedBatch};
 use crate::log::end::LogEnd;
 use crate::log::in_flight::InFlightWrite;
 use crate::log::reserve::SpaceClaim;
@@ -369,7 +369,7 @@ impl BatchWriter {
         self.contents.check_open()?;
         // This check cannot go stale, because no keyspace can be dropped while the appender is
         // locked.
-        self.contents.check_indexes(
+        self.contents.check_keyspaces_and_capacity(
             operations.iter().copied(),
             |number, _| Ok(seen.keys.get(number).record.is_none()),
             |keyspace| appender.in_flight.count(keyspace),
@@ -395,7 +395,7 @@ impl BatchWriter {
             };
             user_bytes += (operation.key.len() + value) as u64;
             let content = RecordContent::from_effect(kind, operation.effect);
-            let change = Change {
+            let change = RecordIndexUpdate {
                 keyspace: operation.keyspace,
                 hash,
                 location: segment.location(placed.offset),
@@ -408,7 +408,7 @@ impl BatchWriter {
                 is_blind,
             };
             if let Some(deadline) = expires_at {
-                self.expirer.note(operation.key, &change, deadline);
+                self.expirer.record_deadline(operation.key, &change, deadline);
             }
             changes.push(change);
         };
@@ -493,8 +493,9 @@ impl BatchWriter {
         let keys = operations.iter().map(|operation| Box::from(operation.key));
         // Discard the locations of the records being replaced. The epoch guard is released before
         // these changes are applied, so the locations could be stale by then.
-        let changes = appender.changes.iter().map(|change| Change { old: None, ..*change });
-        let changes: Vec<(Box<[u8]>, Change)> = keys.zip(changes).collect();
+        let changes =
+            appender.changes.iter().map(|change| RecordIndexUpdate { old: None, ..*change });
+        let changes: Vec<(Box<[u8]>, RecordIndexUpdate)> = keys.zip(changes).collect();
         for (key, change) in &changes {
             let location = change.kind.has_value().then_some(change.location);
             let in_flight = InFlightWrite { sequence: change.sequence, location };

@@ -51,7 +51,7 @@ fn changes_are_found_after_a_crash_at_each_call_of_a_compaction() {
             (0..40).step_by(3).for_each(|key| store.set([key], [round; 200]).unwrap());
             store.remove([3 * round + 1]).unwrap();
         }
-        disk.crash_at(disk.calls() + call);
+        disk.crash_at(disk.device_call_count() + call);
         let _ = store.compact().and_then(|_| store.compact());
         for plan in [CrashPlan::KillProcess, CrashPlan::LoseUnsynced] {
             let store = open(&disk.crashed_image(plan));

@@ -32,20 +32,25 @@ const INTERVAL: Durability = Durability::Interval(Duration::from_millis(10));
 
 #[test]
 fn writes_with_always_durability() {
-    ExhaustiveCrashTest::new(&history(workloads::write_workload()), Durability::Always, new_disk)
-        .run();
+    ExhaustiveCrashTest::new(
+        &history(workloads::mixed_write_workload()),
+        Durability::Always,
+        new_disk,
+    )
+    .run();
 }
 
 #[test]
 #[ignore = "exhaustive; `.ci/run full` runs it"]
 fn writes_with_os_durability() {
-    ExhaustiveCrashTest::new(&history(workloads::write_workload()), Durability::Os, new_disk).run();
+    ExhaustiveCrashTest::new(&history(workloads::mixed_write_workload()), Durability::Os, new_disk)
+        .run();
 }
 
 #[test]
 #[ignore = "exhaustive; `.ci/run full` runs it"]
 fn writes_synced_at_intervals() {
-    ExhaustiveCrashTest::new(&history(workloads::write_workload()), INTERVAL, new_disk).run();
+    ExhaustiveCrashTest::new(&history(workloads::mixed_write_workload()), INTERVAL, new_disk).run();
 }
 
 #[test]

@@ -27,7 +27,7 @@ use session::Session;
 #[test]
 fn scripts_produce_their_expected_output() {
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
-    aryavarth_testkit::golden::check(&scripts, run);
+    aryavarth_testkit::golden::check_golden_scripts(&scripts, run);
 }
 
 /// Runs a script and returns its text with the actual output of its commands.

@@ -133,7 +133,7 @@ fn without_waiting<T>(
 ) -> (T, usize) {
     for fetches in 0..20 {
         let before = disk.cold_reads();
-        let result = DiskWaitPolicy::Refused.during(&read);
+        let result = DiskWaitPolicy::Refused.run_with_policy(&read);
         assert_eq!(disk.cold_reads(), before, "the read has waited");
         if !CacheMisses::has_recorded_misses() {
             return (result.unwrap(), fetches);
@@ -163,9 +163,9 @@ fn one_fetch_has_all_records_of_a_scattered_range() {
     }
     disk.evict_pages();
     let read = || {
-        inboxes.in_order(|view| {
+        inboxes.with_ordered_view(|view| {
             let records = view
-                .between((b"17", b"18"), aryavarth::RangeEnd::Start)?
+                .records_in_range((b"17", b"18"), aryavarth::RangeEnd::Start)?
                 .collect::<Result<Vec<_>, _>>()?;
             let mut reader = view.read_batch(&inboxes, records.iter())?;
             records
@@ -182,7 +182,7 @@ fn one_fetch_has_all_records_of_a_scattered_range() {
 #[test]
 fn a_miss_in_a_segment_that_is_gone_is_ignored() {
     let (_, store) = cold_store(BUDGET);
-    assert!(DiskWaitPolicy::Refused.during(|| store.get(key(0))).is_err());
+    assert!(DiskWaitPolicy::Refused.run_with_policy(|| store.get(key(0))).is_err());
     let misses = CacheMisses::take();
     (0..KEYS).for_each(|number| store.set(key(number), "new").unwrap());
     store.compact().unwrap();
@@ -200,7 +200,7 @@ fn one_direct_fetch_serves_several_requests_and_leaves_long_records() {
     disk.evict_pages();
     let keys = [key(0), key(0), key(999), "3000".into(), "20000".into()];
     let mut all = keys.each_ref().map(|key| {
-        assert!(DiskWaitPolicy::Refused.during(|| store.get(key)).is_err());
+        assert!(DiskWaitPolicy::Refused.run_with_policy(|| store.get(key)).is_err());
         CacheMisses::take()
     });
     assert!(all.iter().all(CacheMisses::is_single_record));
@@ -220,7 +220,7 @@ fn one_fetch_reads_a_hundred_scattered_records_directly() {
     store.set_memory_budget(6 << 20);
     disk.evict_pages();
     DiskWaitPolicy::Refused
-        .during(|| hot().for_each(|number| assert!(store.get(key(number)).is_err())));
+        .run_with_policy(|| hot().for_each(|number| assert!(store.get(key(number)).is_err())));
     store.fetch_missed_records(CacheMisses::take());
     assert_eq!((waits_for_hot(&disk, &store), store.stats().cached_records), (0, 100));
 }

@@ -17,7 +17,7 @@ mod operation;
 mod reference;
 mod snapshots;
 
-use aryavarth::disk::sim::Reads;
+use aryavarth::disk::sim::SimReadMode;
 use aryavarth::{Compression, Durability, Maintenance};
 use aryavarth_testkit::quick_or_full;
 use proptest::prelude::*;
@@ -40,8 +40,8 @@ fn maintenance() -> impl Strategy<Value = Maintenance> {
     prop_oneof![3 => Just(Maintenance::Manual), 1 => Just(Maintenance::Background)]
 }
 
-fn reads() -> impl Strategy<Value = Reads> {
-    prop_oneof![Just(Reads::Borrowed), Just(Reads::Copied)]
+fn reads() -> impl Strategy<Value = SimReadMode> {
+    prop_oneof![Just(SimReadMode::Borrowed), Just(SimReadMode::Copied)]
 }
 
 fn setup() -> impl Strategy<Value = StoreSetup> {
@@ -75,7 +75,7 @@ fn runner(cases: u32) -> TestRunner {
 }
 
 fn run(
-    machine: fn(Reads) -> TestDisk,
+    machine: fn(SimReadMode) -> TestDisk,
     adjust: fn(StoreSetup) -> StoreSetup,
     cases: u32,
     operations: usize,

@@ -55,7 +55,8 @@ fn expired_keys_count_until_they_are_removed() {
     let events = ordered(&store);
     assert_eq!((events.len(), events.count(..).unwrap()), (3000, 3000));
     assert_eq!(events.nth(3).unwrap().map(|entry| entry.key), Some(key(4).into_bytes()));
-    let read = |rank| events.in_order(|view| view.entry_at(rank, |entry| entry.key.to_vec()));
+    let read =
+        |rank| events.with_ordered_view(|view| view.entry_at(rank, |entry| entry.key.to_vec()));
     assert_eq!(read(3).unwrap(), None);
     assert_eq!(read(4).unwrap(), Some(key(4).into_bytes()));
     assert_eq!(read(3000).unwrap(), None);
@@ -120,8 +121,9 @@ fn a_corrupt_record_affects_no_other_key() {
     let first = |from: usize, to: usize| {
         let from = key(from);
         let to = key(to);
-        events.in_order(|view| {
-            let first = view.between((from.as_bytes(), to.as_bytes()), RangeEnd::Start)?.next();
+        events.with_ordered_view(|view| {
+            let first =
+                view.records_in_range((from.as_bytes(), to.as_bytes()), RangeEnd::Start)?.next();
             first.map(|record| view.with_key_and_value(&record?, |key, _| key.to_vec())).transpose()
         })
     };

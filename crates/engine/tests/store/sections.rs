@@ -48,7 +48,7 @@ fn expected(store: &KvStore) -> Keys {
 
 fn scan_in_steps(store: &KvStore, bytes: u64, mut between: impl FnMut()) -> Result<Keys> {
     let scan = store.begin_shard_scan(ShardId(1)..=ShardId(1), Sequence(u64::MAX))?;
-    let mut scan = scan.within(vec![WANTED]);
+    let mut scan = scan.restrict_to_sections(vec![WANTED]);
     let mut keys = Keys::new();
     while store.scan_shard(&mut scan, bytes, is_wanted, |it| _ = keys.insert(it.key.to_vec()))?
         == ScanStatus::InProgress

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, Error, Keyspace, KvStore, Options, Result, Transaction, UnixMillis};
-use aryavarth_testkit::linearizability::{Answer, Call, Request, check};
+use aryavarth_testkit::linearizability::{Call, ObservedReply, Request, check};
 
 mod in_flight;
 mod ranges;
@@ -36,8 +36,8 @@ fn number(value: Option<Vec<u8>>) -> Option<u64> {
 }
 
 /// Executes `request` as a read-modify-write transaction on `key`.
-fn run(store: &KvStore, keyspace: &Keyspace, key: u64, request: Request) -> Answer {
-    let done: Result<Answer> = store.transaction(|tx| {
+fn run(store: &KvStore, keyspace: &Keyspace, key: u64, request: Request) -> ObservedReply {
+    let done: Result<ObservedReply> = store.transaction(|tx| {
         let value = number(tx.get(keyspace, [key as u8])?);
         let (answer, new) = request.apply(value);
         match new {

@@ -96,7 +96,7 @@ impl AclStore {
             // As in Redis, a `default` user defined in the ACL file takes precedence over the
             // configured password.
             _ if users.contains(DEFAULT) => {}
-            Some(password) => users.require_default_password(password, self.commands),
+            Some(password) => users.set_default_user_password(password, self.commands),
             None => return Err(FileError::NoDefault(path.to_owned())),
         }
         self.replace(users);

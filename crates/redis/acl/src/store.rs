@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use aryavarth_settings::ChannelsOfNewUsers;
+use aryavarth_settings::DefaultChannelAccess;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::error::SetUserError;
@@ -39,7 +39,7 @@ impl UserSet {
     }
 
     /// Makes `password` the only password of the `default` user, creating that user if necessary.
-    pub(super) fn require_default_password(&mut self, password: &[u8], commands: CommandList) {
+    pub(super) fn set_default_user_password(&mut self, password: &[u8], commands: CommandList) {
         let known = self.by_name.get(DEFAULT).map(|user| User::clone(user));
         let mut user = known.unwrap_or_else(|| default_user(commands));
         let rules = [b"resetpass".to_vec(), [b">", password].concat()];
@@ -128,8 +128,8 @@ impl AclStore {
     }
 
     /// Applies `acl-pubsub-default` to users that are created from now on.
-    pub fn set_default_channel_access(&self, channels: ChannelsOfNewUsers) {
-        self.grants_channels.store(channels == ChannelsOfNewUsers::All, Ordering::Relaxed);
+    pub fn set_default_channel_access(&self, channels: DefaultChannelAccess) {
+        self.grants_channels.store(channels == DefaultChannelAccess::All, Ordering::Relaxed);
     }
 
     /// Acquires the lock that serializes saving users to a file. Take it before reading the users,

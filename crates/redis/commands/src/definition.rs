@@ -27,7 +27,7 @@ use aryavarth_resp::Args;
 pub type Command = Definition<Handler>;
 
 /// A group of related commands that are defined in one file.
-pub struct CommandFamily<H: 'static> {
+pub struct CommandGroup<H: 'static> {
     /// The name of the command group in the Redis documentation.
     pub group: &'static str,
     /// The default ACL categories for commands that declare none. Container commands do not inherit
@@ -40,8 +40,8 @@ pub const fn family<H>(
     group: &'static str,
     categories: &str,
     commands: &'static [Definition<H>],
-) -> CommandFamily<H> {
-    CommandFamily { group, categories: Categories::parse(categories), commands }
+) -> CommandGroup<H> {
+    CommandGroup { group, categories: Categories::parse(categories), commands }
 }
 
 /// A command or subcommand: its specification, and the function that runs it.

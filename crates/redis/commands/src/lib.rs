@@ -38,13 +38,13 @@ mod tests;
 
 use aryavarth_keyspace::handles::context::Handler;
 
-use self::definition::{CommandFamily, family};
+use self::definition::{CommandGroup, family};
 use self::generic::{dump, expiry, keyspace, object, random_key, rename, scan, sort};
 use self::list::{items, lpos, moves};
 use self::string::{bounded, compare, counters, lcs, substrings, whole};
 
 /// All families of data type commands, in the order in which `COMMAND` and `ACL CAT` list them.
-pub const FAMILIES: &[CommandFamily<Handler>] = &[
+pub const FAMILIES: &[CommandGroup<Handler>] = &[
     family("string", "string", whole::COMMANDS),
     family("string", "string", substrings::COMMANDS),
     family("string", "string", counters::COMMANDS),

@@ -128,9 +128,9 @@ impl CommittedElements<'_> {
         };
         without_panic_containment(|| match &self.snapshot {
             None => with_max_record_length(self.longest, || {
-                self.waiting.during(|| keyspace.in_order(read))
+                self.waiting.run_with_policy(|| keyspace.with_ordered_view(read))
             }),
-            Some(snapshot) => snapshot.in_order(keyspace, read),
+            Some(snapshot) => snapshot.with_ordered_view(keyspace, read),
         })?
     }
 }

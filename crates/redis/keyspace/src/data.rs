@@ -53,7 +53,7 @@ pub struct Data {
     pub(crate) shutdown: Shutdown,
     pub(crate) host: Box<dyn Host>,
     /// A counter that is incremented whenever commands waiting for key locks should check again.
-    /// See [`lock_change_count`](Data::lock_change_count).
+    /// See [`key_lock_change_count`](Data::key_lock_change_count).
     lock_changes: AtomicU64,
     /// The change stream, or `None` if the store has no keyspace for it.
     changes: Option<Arc<ChangeStream>>,
@@ -261,7 +261,7 @@ impl Data {
 
     /// Returns the number of key lock changes [announced](Data::notify_lock_waiters) so far.
     #[inline]
-    pub fn lock_change_count(&self) -> u64 {
+    pub fn key_lock_change_count(&self) -> u64 {
         self.lock_changes.load(Ordering::Acquire)
     }
 

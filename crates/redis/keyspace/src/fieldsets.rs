@@ -33,7 +33,7 @@ impl Fieldset {
     }
 
     /// Returns the request that prepares the same fieldset on another connection.
-    pub fn prepare_request(&self) -> Args<'_> {
+    pub fn preparation_request(&self) -> Args<'_> {
         self.request.args()
     }
 
@@ -43,7 +43,7 @@ impl Fieldset {
         &'a self,
         values: Args<'a>,
     ) -> Option<impl Iterator<Item = (&'a [u8], &'a [u8])>> {
-        let names = self.prepare_request().starting_at(FIRST_FIELD);
+        let names = self.preparation_request().starting_at(FIRST_FIELD);
         let pair = move |place: &usize| names.get(*place).zip(values.get(*place));
         (values.len() == self.order.len()).then(|| self.order.iter().filter_map(pair))
     }

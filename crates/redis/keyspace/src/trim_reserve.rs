@@ -94,7 +94,7 @@ fn largest_trim_bytes(elements: &Keyspace) -> u64 {
     // long records, because they are tiny in comparison.
     let sample = |number| {
         let rank = (2 * number + 1) * records / (2 * SAMPLES);
-        let read = || elements.in_order(|view| view.entry_at(rank, Sample::from_record));
+        let read = || elements.with_ordered_view(|view| view.entry_at(rank, Sample::from_record));
         with_max_record_length(2 * MAX_KEY_LENGTH, read).ok()??
     };
     let samples: Vec<Sample> = (0..SAMPLES).filter_map(sample).collect();

@@ -170,8 +170,8 @@ fn configure(lua: &Lua, library: &Table, options: &SharedOptions) -> mlua::Resul
             Value::Nil => now.converts_sparse,
             value => !matches!(value, Value::Boolean(false)),
         };
-        let ratio = arguments.number_or(lua, 2, name, now.sparse_ratio)?;
-        let above = arguments.number_or(lua, 3, name, now.sparse_above)?;
+        let ratio = arguments.number_or_default(lua, 2, name, now.sparse_ratio)?;
+        let above = arguments.number_or_default(lua, 3, name, now.sparse_above)?;
         shared.change(|options| {
             options.converts_sparse = converts;
             options.sparse_ratio = ratio;

@@ -218,7 +218,7 @@ impl Arguments {
     }
 
     /// Like [`number`](Arguments::number), but returns `default` if the argument is missing.
-    pub(crate) fn number_or(
+    pub(crate) fn number_or_default(
         &self,
         lua: &Lua,
         index: usize,

@@ -192,7 +192,7 @@ fn unpack(lua: &Lua, arguments: &Arguments, limits: &ScriptState) -> native::Nat
     let text = text.as_bytes();
     let data = arguments.string(lua, 2, "unpack")?;
     let data = data.as_bytes();
-    let start = arguments.number_or(lua, 3, "unpack", 1.0)?;
+    let start = arguments.number_or_default(lua, 3, "unpack", 1.0)?;
     if start < 1.0 || start.is_nan() {
         return Err(bad_argument_error(3, "unpack", "offset must be 1 or greater"));
     }

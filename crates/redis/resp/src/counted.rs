@@ -32,7 +32,7 @@ impl<'a> ReplyItemBuffer<'a> {
     #[inline]
     pub fn next_item(&mut self) -> Reply<'_> {
         self.count += 1;
-        self.items.reply()
+        self.items.encoder()
     }
 
     pub fn savepoint(&self) -> ItemsSavepoint {

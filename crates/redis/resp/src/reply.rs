@@ -108,7 +108,7 @@ impl ReplyFragment<'_> {
     }
 
     /// Returns an encoder that appends to this fragment.
-    pub fn reply(&mut self) -> Reply<'_> {
+    pub fn encoder(&mut self) -> Reply<'_> {
         let reply = Reply::new_with_limit(&mut self.bytes, self.protocol, self.most);
         Reply { budget: self.budget, progress: Some(&self.progress), ..reply }
     }

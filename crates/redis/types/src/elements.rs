@@ -35,7 +35,7 @@ use aryavarth_topology::Slot;
 use xxhash_rust::xxh3::xxh3_64;
 
 pub(crate) use self::compact::MAX_LISTPACK_TEXT;
-pub use self::compact::{CompactEncoding, CompactState};
+pub use self::compact::{CompactEncoding, CompactEncodingState};
 pub use self::consistency::{CollectionInconsistency, find_inconsistency};
 pub(crate) use self::consistency::{MultisetChecksum, ensure_consistent};
 pub use self::list::ElementList;

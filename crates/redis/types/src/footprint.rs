@@ -15,7 +15,7 @@ use aryavarth::{UnixMillis, ValueTag};
 
 use crate::elements::{self, CollectionPart, ElementRef};
 use crate::module::ModuleValueHeader;
-use crate::stream::{ElementKey, MessageIndex};
+use crate::stream::{ElementKey, MessageIndexKind};
 use crate::types::{ValueType, is_root};
 use crate::{blocks, hash, integer, list, set, sorted_set};
 
@@ -143,7 +143,7 @@ pub fn element_footprint(key: &[u8], value: MeasuredValue<'_>) -> u64 {
                 STREAM_PART + name.len() as u64
             }
             Some(ElementKey::Pending(..)) => STREAM_PART,
-            Some(ElementKey::Sent(MessageIndex::Name, sent)) => {
+            Some(ElementKey::Sent(MessageIndexKind::Name, sent)) => {
                 STREAM_PART + sent.name.len() as u64
             }
             Some(ElementKey::Delivery(..) | ElementKey::Removed(_) | ElementKey::Sent(..))
@@ -196,7 +196,7 @@ mod tests {
 
     use super::*;
     use crate::elements::CollectionId;
-    use crate::listpack::{self, Item};
+    use crate::listpack::{self, ListpackItem};
     use crate::rdb::{HashField, Object};
     use crate::types;
 
@@ -206,7 +206,7 @@ mod tests {
             (0..63).flat_map(|bits| [1 << bits, (1 << bits) - 1, -(1 << bits), !(1 << bits)])
         {
             let mut encoded = Vec::new();
-            listpack::encode(Item::Integer(number), &mut encoded);
+            listpack::encode(ListpackItem::Integer(number), &mut encoded);
             assert_eq!(item(number.to_string().as_bytes()), encoded.len() as u64, "{number}");
         }
     }

@@ -31,28 +31,28 @@ const PADDED: [usize; 3] = [(1 << 14) - 1, (1 << 21) - 1, (1 << 28) - 1];
 
 /// A listpack item. A string that represents an integer is stored as an integer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Item<'a> {
+pub enum ListpackItem<'a> {
     Integer(i64),
     Text(&'a [u8]),
 }
 
-impl<'a> Item<'a> {
-    pub fn from_bytes(text: &'a [u8]) -> Item<'a> {
-        integer::parse_i64(text).map_or(Item::Text(text), Item::Integer)
+impl<'a> ListpackItem<'a> {
+    pub fn from_bytes(text: &'a [u8]) -> ListpackItem<'a> {
+        integer::parse_i64(text).map_or(ListpackItem::Text(text), ListpackItem::Integer)
     }
 
     /// Returns the item's integer value, parsing it if another program stored it as a string.
     pub fn to_integer(self) -> Option<i64> {
         match self {
-            Item::Integer(number) => Some(number),
-            Item::Text(text) => integer::parse_i64(text),
+            ListpackItem::Integer(number) => Some(number),
+            ListpackItem::Text(text) => integer::parse_i64(text),
         }
     }
 
     pub fn text(self) -> Cow<'a, [u8]> {
         match self {
-            Item::Integer(number) => Cow::Owned(number.to_string().into_bytes()),
-            Item::Text(text) => Cow::Borrowed(text),
+            ListpackItem::Integer(number) => Cow::Owned(number.to_string().into_bytes()),
+            ListpackItem::Text(text) => Cow::Borrowed(text),
         }
     }
 
@@ -131,7 +131,7 @@ pub fn strip_padding(pack: &[u8]) -> Option<Vec<u8>> {
 }
 
 /// Appends items to a listpack.
-pub fn append<'a>(pack: &mut Vec<u8>, items: impl IntoIterator<Item = Item<'a>>) {
+pub fn append<'a>(pack: &mut Vec<u8>, items: impl IntoIterator<Item = ListpackItem<'a>>) {
     let mut added = 0;
     pack.pop();
     for item in items {
@@ -167,7 +167,7 @@ pub fn replace_with_integer(pack: &mut Vec<u8>, position: usize, number: i64) {
         return;
     }
     let mut new = Vec::new();
-    encode(Item::Integer(number), &mut new);
+    encode(ListpackItem::Integer(number), &mut new);
     let end = pack.len().min(position + length + backlen_size(length));
     drop(pack.splice(position..end, new));
     write_length(pack);
@@ -212,9 +212,9 @@ impl<'a> Items<'a> {
 }
 
 impl<'a> Iterator for Items<'a> {
-    type Item = Item<'a>;
+    type Item = ListpackItem<'a>;
 
-    fn next(&mut self) -> Option<Item<'a>> {
+    fn next(&mut self) -> Option<ListpackItem<'a>> {
         let rest = self.pack.get(self.position..)?;
         let (item, length) = decode(rest)?;
         let padding = usize::from(is_padded(length, &rest[length..]));
@@ -225,19 +225,19 @@ impl<'a> Iterator for Items<'a> {
 
 /// Decodes the item at the start of `bytes` and returns it with its encoded size, excluding the
 /// trailing length.
-pub fn decode(bytes: &[u8]) -> Option<(Item<'_>, usize)> {
+pub fn decode(bytes: &[u8]) -> Option<(ListpackItem<'_>, usize)> {
     let (first, rest) = bytes.split_first()?;
     let text = |header: usize, length: usize| {
         let text = bytes.get(header..header + length)?;
-        Some((Item::Text(text), header + length))
+        Some((ListpackItem::Text(text), header + length))
     };
     match *first {
-        first @ 0..0x80 => Some((Item::Integer(i64::from(first)), 1)),
+        first @ 0..0x80 => Some((ListpackItem::Integer(i64::from(first)), 1)),
         first @ 0x80..0xc0 => text(1, usize::from(first & 0x3f)),
         first @ 0xc0..0xe0 => {
             let bits = (i64::from(first & 0x1f) << 8) | i64::from(*rest.first()?);
             let number = if bits < 1 << 12 { bits } else { bits - (1 << 13) };
-            Some((Item::Integer(number), 2))
+            Some((ListpackItem::Integer(number), 2))
         }
         first @ 0xe0..0xf0 => {
             text(2, (usize::from(first & 0x0f) << 8) | usize::from(*rest.first()?))
@@ -251,8 +251,8 @@ pub fn decode(bytes: &[u8]) -> Option<(Item<'_>, usize)> {
     }
 }
 
-fn decode_integer(bytes: &[u8], length: usize) -> Option<(Item<'_>, usize)> {
-    Some((Item::Integer(decode_signed_le(bytes.get(..length)?)), length + 1))
+fn decode_integer(bytes: &[u8], length: usize) -> Option<(ListpackItem<'_>, usize)> {
+    Some((ListpackItem::Integer(decode_signed_le(bytes.get(..length)?)), length + 1))
 }
 
 /// Decodes a little-endian signed integer of up to 8 bytes.
@@ -263,11 +263,11 @@ pub fn decode_signed_le(bytes: &[u8]) -> i64 {
 }
 
 /// Appends an encoded item, followed by its trailing length.
-pub fn encode(item: Item<'_>, out: &mut Vec<u8>) {
+pub fn encode(item: ListpackItem<'_>, out: &mut Vec<u8>) {
     let start = out.len();
     match item {
-        Item::Integer(number) => encode_integer(number, out),
-        Item::Text(text) => encode_text(text, out),
+        ListpackItem::Integer(number) => encode_integer(number, out),
+        ListpackItem::Text(text) => encode_text(text, out),
     }
     write_back_length(out.len() - start, out);
 }
@@ -332,10 +332,10 @@ mod tests {
         append(
             &mut pack,
             [
-                Item::from_bytes(b"1"),
-                Item::from_bytes(b"name"),
-                Item::from_bytes(b"-1"),
-                Item::from_bytes(b"1000000"),
+                ListpackItem::from_bytes(b"1"),
+                ListpackItem::from_bytes(b"name"),
+                ListpackItem::from_bytes(b"-1"),
+                ListpackItem::from_bytes(b"1000000"),
             ],
         );
         let items = b"\x01\x01\x84name\x05\xdf\xff\x02\xf2\x40\x42\x0f\x04\xff";
@@ -347,10 +347,10 @@ mod tests {
         for length in [0, 62, 63, 64, 126, 127, 4095, 4096, 16_377, 16_378, 16_379, 2_097_146] {
             let text = vec![b'x'; length];
             let mut pack = new_empty();
-            append(&mut pack, [Item::Text(&text), Item::Integer(7)]);
+            append(&mut pack, [ListpackItem::Text(&text), ListpackItem::Integer(7)]);
             assert_eq!(
                 Items::from_listpack(&pack).collect::<Vec<_>>(),
-                [Item::Text(&text), Item::Integer(7)]
+                [ListpackItem::Text(&text), ListpackItem::Integer(7)]
             );
         }
     }
@@ -372,7 +372,11 @@ mod tests {
         let mut pack = new_empty();
         append(
             &mut pack,
-            [Item::from_bytes(b"name"), Item::Integer(5000), Item::Text(&[b'x'; 200])],
+            [
+                ListpackItem::from_bytes(b"name"),
+                ListpackItem::Integer(5000),
+                ListpackItem::Text(&[b'x'; 200]),
+            ],
         );
         assert!(is_valid(&pack) && is_valid(EMPTY));
         // Corrupt the length fields and the item count, one byte at a time.
@@ -386,12 +390,12 @@ mod tests {
     }
 
     fn integers(pack: &[u8]) -> Vec<i64> {
-        Items::from_listpack(pack).filter_map(Item::to_integer).collect()
+        Items::from_listpack(pack).filter_map(ListpackItem::to_integer).collect()
     }
 
     fn packed(numbers: &[i64]) -> Vec<u8> {
         let mut pack = new_empty();
-        append(&mut pack, numbers.iter().copied().map(Item::Integer));
+        append(&mut pack, numbers.iter().copied().map(ListpackItem::Integer));
         pack
     }
 

@@ -12,7 +12,7 @@ pub use self::row::{LengthCommand, TypeDescriptor, TypeInfo};
 pub use self::value_type::{ModuleType, ValueType, is_module, is_root};
 use crate::blocks::InsertionOrder;
 use crate::elements::{
-    CollectionId, CollectionPart, CompactEncoding, CompactState, Element, ElementSink,
+    CollectionId, CollectionPart, CompactEncoding, CompactEncodingState, Element, ElementSink,
     ElementSplitStatus, PrimaryPartRange, root,
 };
 use crate::json::{self, tree};
@@ -46,7 +46,7 @@ pub trait Collection: Default {
 
     /// Returns the compact encoding state to store in the collection's metadata. Returns `None` if
     /// Redis would not encode the collection as a listpack or an intset.
-    fn compact(&self) -> Option<CompactState> {
+    fn compact(&self) -> Option<CompactEncodingState> {
         None
     }
 
@@ -103,7 +103,7 @@ pub trait RedisConvertible: Collection {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ValueSplitOutcome {
     pub scattered: ElementSplitStatus,
-    pub compact: Option<CompactState>,
+    pub compact: Option<CompactEncodingState>,
     /// The expiration time of the last element, if every element expires.
     end: Option<UnixMillis>,
     /// For a module value, the encoded header to store under its key.
@@ -253,11 +253,11 @@ pub fn pack_elements(
 /// Redis would store compactly.
 pub fn pack_compact_elements(
     value_type: ValueType,
-    compact: CompactState,
+    compact: CompactEncodingState,
     elements: Vec<(Element, InsertionOrder)>,
 ) -> Option<Vec<u8>> {
     (collection(value_type)?.gather)(
-        &mut CompactState::sort_in_redis_order(elements),
+        &mut CompactEncodingState::sort_in_redis_order(elements),
         Some(compact.encoding),
     )
 }

@@ -29,7 +29,7 @@ impl QueueState {
         };
         self.outcomes.fail(number..=number, &error);
         if self.in_flight.is_empty() && self.log.order() == BatchNumbering::WithGaps {
-            self.outcomes.complete(number);
+            self.outcomes.complete_up_to(number);
         } else {
             self.log.complete_after(number);
         }
@@ -49,7 +49,7 @@ impl QueueState {
         self.elements.invalidate();
     }
 
-    pub(super) fn retire_batches(&mut self, number: BatchNumber) -> CompletedBatches {
+    pub(super) fn retire_batches_up_to(&mut self, number: BatchNumber) -> CompletedBatches {
         let mut completed = CompletedBatches::default();
         while let Some(batch) = self.in_flight.front()
             && batch.proposed.number <= number

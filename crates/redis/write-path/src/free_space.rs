@@ -29,7 +29,7 @@ impl FreeSpaceMonitor {
             return;
         }
         self.checked = now;
-        let Ok(space) = store.space() else { return };
+        let Ok(space) = store.disk_space_stats() else { return };
         let fullness = match space.fullness {
             DiskFullness::Tight => DiskFullness::Nearly,
             fullness => fullness.min(DiskFullness::Full),

@@ -361,14 +361,14 @@ impl WriteQueue {
     /// [flush](WriteQueue::flush) it.
     pub fn on_batches_completed(&self, number: BatchNumber) -> Option<Duration> {
         let mut state = self.lock();
-        let completed = state.retire_batches(number);
+        let completed = state.retire_batches_up_to(number);
         let until = state.schedule_next_proposal(&completed);
         let observed = Arc::clone(&state.observed);
         drop(state);
         for (proposed, notes) in &completed.unobserved {
             observed.notify_committed(&proposed.batch, notes);
         }
-        self.outcomes.complete(number);
+        self.outcomes.complete_up_to(number);
         self.changed.notify_all();
         until
     }
@@ -387,9 +387,9 @@ impl WriteQueue {
         let first = state.in_flight[0].proposed.number;
         state.trouble = WriteFault::Fenced(error.clone().into_subsequent_write_error());
         self.outcomes.fail(first..=last, error);
-        state.retire_batches(last);
+        state.retire_batches_up_to(last);
         drop(state);
-        self.outcomes.complete(last);
+        self.outcomes.complete_up_to(last);
     }
 }
 

@@ -102,7 +102,7 @@ impl BatchOutcomes {
     }
 
     /// Marks all batches up to `number` as completed and wakes their waiters.
-    pub fn complete(&self, number: BatchNumber) {
+    pub fn complete_up_to(&self, number: BatchNumber) {
         self.completed.fetch_max(number.0, Ordering::AcqRel);
         self.progress.notify_waiters();
     }
@@ -156,30 +156,30 @@ mod tests {
         let mut context = Context::from_waker(Waker::noop());
         let mut wait = pin!(outcomes.wait_for(BatchNumber(2)));
         assert!(wait.as_mut().poll(&mut context).is_pending());
-        outcomes.complete(BatchNumber(1));
+        outcomes.complete_up_to(BatchNumber(1));
         assert!(wait.as_mut().poll(&mut context).is_pending());
-        outcomes.complete(BatchNumber(3));
+        outcomes.complete_up_to(BatchNumber(3));
         assert!(wait.as_mut().poll(&mut context).is_ready());
     }
 
     #[test]
     fn a_failure_affects_only_its_own_batches() {
         let outcomes = BatchOutcomes::default();
-        outcomes.complete(BatchNumber(4));
+        outcomes.complete_up_to(BatchNumber(4));
         assert_eq!(outcomes.batch_error(BatchNumber(4)), None);
         // Batch 6 is rejected first. When batches 5 to 7 later fail together, batch 6 must keep its
         // original error.
         outcomes.fail(BatchNumber(6)..=BatchNumber(6), &BatchError::DiskFull);
         let lost = BatchError::Unknown("the sync failed".to_owned());
         outcomes.fail(BatchNumber(5)..=BatchNumber(7), &lost);
-        outcomes.complete(BatchNumber(9));
+        outcomes.complete_up_to(BatchNumber(9));
         let failed: Vec<u64> =
             (1..10).filter(|n| outcomes.batch_error(BatchNumber(*n)).is_some()).collect();
         assert_eq!(failed, [5, 6, 7]);
         assert_eq!(outcomes.batch_error(BatchNumber(6)), Some(BatchError::DiskFull));
         assert_eq!(outcomes.batch_error(BatchNumber(5)), Some(lost));
         assert_eq!(outcomes.last_completed_batch(), BatchNumber(9));
-        outcomes.complete(BatchNumber(3));
+        outcomes.complete_up_to(BatchNumber(3));
         assert_eq!(outcomes.last_completed_batch(), BatchNumber(9));
     }
 }

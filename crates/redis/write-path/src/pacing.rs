@@ -105,7 +105,7 @@ mod tests {
         let number = state.open_batch_id().number;
         state.flush();
         assert!(state.should_throttle());
-        state.retire_batches(number);
+        state.retire_batches_up_to(number);
         assert!(!state.should_throttle());
     }
 }

@@ -215,7 +215,7 @@ impl QueueState {
             Ok(ProposalStatus::Committed) => {
                 self.trouble = WriteFault::None;
                 self.observed.send_to_replication_feed(&proposed.batch, &notes);
-                self.outcomes.complete(number);
+                self.outcomes.complete_up_to(number);
                 if self.observed.should_notify(&notes) {
                     self.observed.notify_committed(&proposed.batch, &notes);
                 }

@@ -342,7 +342,7 @@ impl<'p> QueueGuard<'p> {
         reader: &mut Reader<'_>,
     ) -> &mut QueueState {
         self.lock_by(queue_id, |queue| {
-            queue.try_lock().unwrap_or_else(|| reader.interrupted(|| queue.lock()))
+            queue.try_lock().unwrap_or_else(|| reader.run_while_unpinned(|| queue.lock()))
         })
     }
 

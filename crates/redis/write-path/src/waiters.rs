@@ -222,7 +222,7 @@ impl Waiters {
 
     /// Returns the number of streams on which a consumer group read is blocked. These are the only
     /// keys whose removal unblocks a command.
-    pub fn group_read_key_count(&self) -> usize {
+    pub fn blocked_group_read_key_count(&self) -> usize {
         self.group_keys
     }
 

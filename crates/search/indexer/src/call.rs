@@ -181,7 +181,7 @@ impl RunningSearch<'_> {
         search: impl Fn(&Index, &dyn SearchHost) -> aryavarth_search_index::Result<R>,
     ) -> crate::Result<R> {
         loop {
-            let reading = run_unmetered(|| live.read(self))?;
+            let reading = run_unmetered(|| live.catch_up_and_lock(self))?;
             let host = Documents { running: self, moment: Some((&reading.moment, live)) };
             let name = live.name.escape_ascii();
             let found =
@@ -307,7 +307,8 @@ impl SearchHost for Documents<'_, '_> {
                 let attempt =
                     || moment.read_document(key, live.schema.source, wanted, &mut |_| false);
                 // Ignore errors while prefetching, because the actual read reports them.
-                let _ = without_panic_containment(|| DiskWaitPolicy::Refused.during(attempt));
+                let _ =
+                    without_panic_containment(|| DiskWaitPolicy::Refused.run_with_policy(attempt));
             }
             if !CacheMisses::has_recorded_misses() {
                 break;

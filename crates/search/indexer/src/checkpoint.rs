@@ -87,7 +87,7 @@ impl CheckpointStore {
     }
 
     fn path(&self) -> PathBuf {
-        self.store.place().1.join("search-checkpoint")
+        self.store.disk_and_log_folder().1.join("search-checkpoint")
     }
 
     /// Loads the checkpoint and passes each saved index to `resume`, which must return that index's
@@ -122,8 +122,8 @@ impl CheckpointStore {
     }
 
     fn decode(&self) -> std::result::Result<Option<(Bookmark, Checkpoint)>, String> {
-        let bytes =
-            read_file(&**self.store.place().0, &self.path()).map_err(|it| it.to_string())?;
+        let bytes = read_file(&**self.store.disk_and_log_folder().0, &self.path())
+            .map_err(|it| it.to_string())?;
         let decode = |bytes: Vec<u8>| {
             let (bytes, _) =
                 bytes.split_last_chunk().filter(|(bytes, sum)| checksum(bytes) == **sum)?;
@@ -144,7 +144,7 @@ impl CheckpointStore {
 
     pub fn remove(&mut self) {
         // A failed deletion is harmless, because the next startup validates the file.
-        let _ = self.store.place().0.remove(&self.path());
+        let _ = self.store.disk_and_log_folder().0.remove(&self.path());
         (self.bookmark, self.segments) = Default::default();
     }
 
@@ -185,7 +185,7 @@ impl CheckpointStore {
             let mut bytes =
                 Checkpoint { bookmark: bookmark.save(&self.store)?, indexes, time }.encode_to_vec();
             bytes.extend(checksum(&bytes));
-            replace_file(&**self.store.place().0, &self.path(), &bytes)?;
+            replace_file(&**self.store.disk_and_log_folder().0, &self.path(), &bytes)?;
             (self.bookmark, self.segments) = (Some(bookmark), segments);
         }
         self.version = version;

@@ -50,7 +50,7 @@ impl GraphFiles {
             let mut file = BufWriter::new(fs::File::create(&new)?);
             for (field, vectors) in index.vector_indexes() {
                 write_part(&mut file, |file| file.write_all(field))?;
-                write_part(&mut file, |file| vectors.save_to(file))?;
+                write_part(&mut file, |file| vectors.serialize_graph_to_writer(file))?;
             }
             file.flush()?;
             fs::rename(&new, self.path(name))

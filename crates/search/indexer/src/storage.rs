@@ -29,8 +29,10 @@ pub(crate) struct Storage {
 
 impl Storage {
     pub fn for_store(store: &KvStore) -> Storage {
-        let folder =
-            SegmentDirectory::new(Arc::clone(store.place().0), store.directory().join("search"));
+        let folder = SegmentDirectory::new(
+            Arc::clone(store.disk_and_log_folder().0),
+            store.directory().join("search"),
+        );
         let graphs = GraphFiles::in_directory(store.directory());
         let (is_stopped, is_failing, version) = Default::default();
         Storage { folder, graphs, is_stopped, is_failing, version }

@@ -42,8 +42,8 @@ impl IndexDefinition {
     /// # Errors
     /// Fails if the arguments are not a valid schema, or the name is too long.
     pub fn new(name: &[u8], words: OwnedRequest) -> Result<IndexDefinition, SearchError> {
-        IndexDefinition::check_name(name)?;
-        IndexDefinition::check_length(words.args())?;
+        IndexDefinition::check_name_length(name)?;
+        IndexDefinition::check_definition_size(words.args())?;
         let parse = || {
             let schema = Arc::new(Schema::parse(words.args())?);
             // Create and discard each vector index to check that creating it does not panic. A
@@ -65,7 +65,7 @@ impl IndexDefinition {
     ///
     /// # Errors
     /// Fails if the name is too long.
-    pub fn check_name(name: &[u8]) -> Result<(), SearchError> {
+    pub fn check_name_length(name: &[u8]) -> Result<(), SearchError> {
         let error =
             SearchError::Limit { what: "bytes in the name of an index", most: LONGEST_NAME };
         if name.len() > LONGEST_NAME { Err(error) } else { Ok(()) }
@@ -75,7 +75,7 @@ impl IndexDefinition {
     ///
     /// # Errors
     /// Fails if the arguments exceed the size limit.
-    pub fn check_length(words: Args<'_>) -> Result<(), SearchError> {
+    pub fn check_definition_size(words: Args<'_>) -> Result<(), SearchError> {
         let error =
             SearchError::Limit { what: "bytes in the definition of an index", most: MAX_BYTES };
         if words.total_bytes() + words.len() > MAX_BYTES { Err(error) } else { Ok(()) }
@@ -98,7 +98,7 @@ impl IndexDefinition {
     /// # Errors
     /// Fails for the same reasons as [`new`](IndexDefinition::new), or if an alias is too long.
     pub fn from_entry(entry: &IndexEntry) -> Result<IndexDefinition, SearchError> {
-        entry.aliases.iter().try_for_each(|alias| IndexDefinition::check_name(alias))?;
+        entry.aliases.iter().try_for_each(|alias| IndexDefinition::check_name_length(alias))?;
         let words = OwnedRequest::from_arguments(entry.words.iter().map(Vec::as_slice));
         Ok(IndexDefinition {
             aliases: entry.aliases.clone(),

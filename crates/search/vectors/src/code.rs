@@ -177,7 +177,7 @@ struct Approximation {
 
 /// A quantized query vector. The error of the first quantization is stored as a second quantized
 /// vector, which makes the bounds on distances twice as tight.
-pub(crate) struct Query {
+pub(crate) struct QuantizedQuery {
     coder: Quantizer,
     first: Vec<i8>,
     second: Vec<i8>,
@@ -185,8 +185,8 @@ pub(crate) struct Query {
     fine: Approximation,
 }
 
-impl Query {
-    pub fn new(quantizer: Quantizer, vector: &[f32]) -> Query {
+impl QuantizedQuery {
+    pub fn new(quantizer: Quantizer, vector: &[f32]) -> QuantizedQuery {
         let exact = quantizer.widen(vector);
         let mut rest = exact.clone();
         let mut approximate = |length| {
@@ -198,7 +198,7 @@ impl Query {
         };
         let (first, coarse) = approximate(quantizer.length());
         let (second, fine) = approximate(Length::Any);
-        Query { coder: quantizer, first, second, coarse, fine }
+        QuantizedQuery { coder: quantizer, first, second, coarse, fine }
     }
 
     /// Returns the best estimate of the distance from the query to `code`.

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use crate::code::{Quantizer, Query};
+use crate::code::{QuantizedQuery, Quantizer};
 use crate::graph::Graph;
 use crate::nodes::Nodes;
 use crate::shortlist::{CandidateSet, SearchGoal};
@@ -34,7 +34,7 @@ impl VectorIndex {
         VectorIndex { body }
     }
 
-    /// Creates an index that has no vectors yet, but holds the graph written by [`Self::save`].
+    /// Creates an index that has no vectors yet, but holds the graph written by [`Self::serialize_graph`].
     /// When a vector is added again, it reuses its saved edges. The data is ignored if it is
     /// corrupt or was saved with a different configuration.
     pub fn from_saved_graph(config: VectorIndexConfig, saved: &[u8]) -> VectorIndex {
@@ -201,18 +201,18 @@ impl VectorIndex {
 
     /// Serializes the graph's edges, along with a fingerprint of each node's key and vector. The
     /// result is empty for a flat index.
-    pub fn save(&self) -> Vec<u8> {
+    pub fn serialize_graph(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        self.save_to(&mut bytes).expect("writing to a Vec cannot fail");
+        self.serialize_graph_to_writer(&mut bytes).expect("writing to a Vec cannot fail");
         bytes
     }
 
-    /// Serializes the graph like [`Self::save`], but streams it to `output` instead of building it
+    /// Serializes the graph like [`Self::serialize_graph`], but streams it to `output` instead of building it
     /// in memory.
     ///
     /// # Errors
     /// Fails if writing to `output` fails.
-    pub fn save_to(&self, output: &mut dyn Write) -> io::Result<()> {
+    pub fn serialize_graph_to_writer(&self, output: &mut dyn Write) -> io::Result<()> {
         self.graph().map_or(Ok(()), |graph| graph.save(output))
     }
 
@@ -226,7 +226,7 @@ impl VectorIndex {
         if probe.vector.len() != dimensions || !probe.vector.iter().all(|value| value.is_finite()) {
             return Err(VectorError::InvalidVector { dimensions });
         }
-        let query = Query::new(nodes.coder, probe.vector);
+        let query = QuantizedQuery::new(nodes.coder, probe.vector);
         let mut shortlist = CandidateSet::new(nodes, probe, &query, goal);
         match self.graph() {
             Some(graph) => graph.search(&mut shortlist)?,

@@ -4,7 +4,7 @@
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
-use crate::code::Query;
+use crate::code::QuantizedQuery;
 use crate::nodes::Nodes;
 use crate::{Candidate, VectorError, VectorQuery};
 
@@ -46,7 +46,7 @@ impl Eq for UpperBound {}
 pub(crate) struct CandidateSet<'a> {
     nodes: &'a Nodes,
     pub probe: &'a VectorQuery<'a>,
-    pub query: &'a Query,
+    pub query: &'a QuantizedQuery,
     pub goal: SearchGoal,
     /// The current distance cutoff. Any vector farther away than this cannot be in the result.
     limit: f32,
@@ -62,7 +62,7 @@ impl<'a> CandidateSet<'a> {
     pub fn new(
         nodes: &'a Nodes,
         probe: &'a VectorQuery<'a>,
-        query: &'a Query,
+        query: &'a QuantizedQuery,
         goal: SearchGoal,
     ) -> Self {
         let limit = match goal {

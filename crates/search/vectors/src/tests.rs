@@ -199,7 +199,7 @@ fn bounds_exclude_most_documents() {
         (0..2000).for_each(|document| model.set(document, vec![uniform(&mut rng, 64)]));
         let found = model.index.find_nearest(&probe(&uniform(&mut rng, 64), None), 10).unwrap();
         assert!((10..20).contains(&found.len()), "{}", found.len());
-        assert!(!model.index.needs_maintenance() && model.index.save().is_empty());
+        assert!(!model.index.needs_maintenance() && model.index.serialize_graph().is_empty());
     }
 }
 
@@ -214,7 +214,7 @@ fn random_operations_keep_small_indexes_exact() {
         for _ in 0..1000 {
             match rng.u32(..200) {
                 0 => (0..150).for_each(|document| model.set(document, Vec::new())),
-                1..8 => saved = model.index.save(),
+                1..8 => saved = model.index.serialize_graph(),
                 8..12 => model.restart(&saved),
                 12..30 => model.index.run_maintenance_step(),
                 30..50 => {
@@ -368,12 +368,12 @@ fn a_graph_is_rebuilt_after_all_vectors_were_removed() {
 fn a_saved_graph_needs_work_only_for_what_has_changed() {
     let mut rng = Rng::with_seed(9);
     let mut model = Model::large(16, Metric::Cosine, |_| uniform(&mut rng, 16));
-    let saved = model.index.save();
+    let saved = model.index.serialize_graph();
     let changes = model.index.change_count();
     model.set(7, model.documents[&7].1.clone());
     assert!(!model.index.needs_maintenance() && model.index.change_count() == changes);
     model.restart(&saved);
-    assert!(!model.index.needs_maintenance() && model.index.save() == saved);
+    assert!(!model.index.needs_maintenance() && model.index.serialize_graph() == saved);
     let original = model.documents.clone();
     for changed in [50, 1200, 2000] {
         model.documents = original.clone();
@@ -385,7 +385,7 @@ fn a_saved_graph_needs_work_only_for_what_has_changed() {
         );
         model.assert_recall(None, || uniform(&mut rng, 16));
         model.index.run_maintenance_step();
-        model.restart(&model.index.save());
+        model.restart(&model.index.serialize_graph());
         model.finish_work();
         model.assert_recall(None, || uniform(&mut rng, 16));
     }
@@ -397,7 +397,7 @@ fn corrupt_saved_bytes_are_harmless() {
     let mut model = Model::new(4, Metric::L2, GRAPH);
     (0..20).for_each(|document| model.set(document, vec![uniform(&mut rng, 4)]));
     model.finish_work();
-    let saved = model.index.save();
+    let saved = model.index.serialize_graph();
     for at in 0..saved.len() {
         let mut bytes = saved.clone();
         bytes[at] ^= 1 << rng.u8(..8);

@@ -472,7 +472,7 @@ pub struct Clients {
     count: AtomicUsize,
     /// How often each [`ConnectionEvent`] has happened.
     totals: [AtomicU64; ConnectionEvent::COUNT],
-    /// Traffic totals of disconnected clients. Only updated while `by_id` is locked.
+    /// Traffic totals of disconnected clients. Only updated while `get_by_id` is locked.
     gone: ClosedClientTraffic,
     recent_buffers: Mutex<BufferSizeHistory>,
 }

@@ -389,7 +389,7 @@ impl Stats {
     /// Samples the current totals for computing rates. Called several times per second.
     pub fn sample(&self, now: Duration) {
         let counts = self.server_totals();
-        self.sampler.lock().add(now, counts);
+        self.sampler.lock().add_sample(now, counts);
     }
 
     /// Returns the per-second rates over the most recent samples.

@@ -31,15 +31,15 @@ use aryavarth_resp::{
 };
 use aryavarth_settings::{Bytes, Config, ConfigSources};
 
-pub use self::backup::backup;
-pub use self::data_files::{aof, rdb, replication};
-pub use self::json::json;
-pub use self::lua::lua;
+pub use self::backup::fuzz_backup;
+pub use self::data_files::{fuzz_aof, fuzz_rdb_file, fuzz_replication};
+pub use self::json::fuzz_json;
+pub use self::lua::fuzz_lua;
 use self::parse::TrailingOutput;
-pub use self::redis_conf::redis_conf;
+pub use self::redis_conf::fuzz_redis_conf;
 use self::script::{ClientTraffic, seeded_rng};
-pub use self::search::search;
-pub use self::tunnel::tunnel;
+pub use self::search::fuzz_search;
+pub use self::tunnel::fuzz_tunnel;
 use crate::server::{DurabilityState, Server};
 use crate::startup::{build_server, start_committer};
 use crate::tls::{self, Tls};
@@ -57,7 +57,7 @@ type Outcome = Result<usize, ProtocolError>;
 ///
 /// # Panics
 /// Panics if the two ways of decoding give different results.
-pub fn requests(bytes: &[u8]) -> usize {
+pub fn fuzz_request_decoder(bytes: &[u8]) -> usize {
     let (found, outcome) = whole(bytes, &LIMITS);
     let mut random = seeded_rng(bytes);
     for most in [1, 16] {
@@ -120,7 +120,7 @@ fn in_pieces(bytes: &[u8], mut piece: impl FnMut() -> usize, most: usize) -> (Ve
 ///
 /// # Panics
 /// Panics if the server hangs, replies with invalid RESP, or fails to answer every request.
-pub fn conversation(bytes: &[u8]) {
+pub fn fuzz_conversation(bytes: &[u8]) {
     let script = ClientTraffic::from_fuzz_input(bytes);
     let server = server();
     let mut connection = ManualWorker::new(&server).expect("the system has sockets");
@@ -155,7 +155,7 @@ fn stop(data: &Data, log: &DurabilityState, committer: JoinHandle<()>) {
 ///
 /// # Panics
 /// Panics if a reply is not valid RESP.
-pub fn sentinel(bytes: &[u8]) -> usize {
+pub fn fuzz_sentinel_port(bytes: &[u8]) -> usize {
     let replies = |password| {
         let output = crate::sentinel::fuzzing::fuzz_connection(bytes, password);
         let (replies, end) = parse::count_replies(&output);

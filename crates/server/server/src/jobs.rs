@@ -87,7 +87,7 @@ impl ClientJob {
     /// instead of running the job.
     fn finish(self, server: &Arc<Server>, admitted: CommandResult) {
         let ClientJob { recipient, job, unfinished, entry, request, .. } = self;
-        let request = request.map(QueuedRequest::start);
+        let request = request.map(QueuedRequest::mark_started);
         let run = move |server: &Arc<Server>, reply: &mut Reply<'_>| {
             // Drop both guards before replying, because the client may start its next job as soon
             // as it has the reply.
@@ -168,7 +168,7 @@ impl JobScheduler {
 
     /// Registers the pools with `watchdog`, which checks that ready tasks get started. It does not
     /// limit how long a task runs.
-    pub(crate) fn register_with(&self, watchdog: &Watchdog) {
+    pub(crate) fn register_pools_with_watchdog(&self, watchdog: &Watchdog) {
         for pool in self.pools() {
             watchdog.watch(Activity::Jobs, pool.progress_sampler());
         }
@@ -227,7 +227,7 @@ impl JobScheduler {
         };
         let may_cancel =
             purpose.class != JobClass::Administration && !session.request_origin().is_trusted();
-        let is_refused = may_cancel && !self.queued.admit(data, bytes);
+        let is_refused = may_cancel && !self.queued.may_queue_request(data, bytes);
         let job = ClientJob {
             recipient: ReplyRecipient::new(worker, session),
             job,

@@ -71,7 +71,7 @@ impl LoadingState {
 
     /// Returns the shared flag that [`is_rejecting_clients`](LoadingState::is_rejecting_clients)
     /// reads.
-    pub fn reject_clients_flag(&self) -> Arc<AtomicBool> {
+    pub fn client_rejection_flag(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.refuses_clients)
     }
 

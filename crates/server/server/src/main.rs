@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 
 use aryavarth_base::heap::CountingAllocator;
 use aryavarth_diagnostics::arguments::{
-    SecretValues, hide_secrets, original_arguments, version_option,
+    SecretValueScope, hide_secrets, original_arguments, version_option,
 };
 use aryavarth_diagnostics::command_line::shell_quote;
 use aryavarth_diagnostics::exit::Exit;
@@ -68,7 +68,7 @@ fn main() -> ExitCode {
     hide_secrets(|option| {
         // The alias of a renamed command acts as a password, so hide it too.
         let is_secret = is_secret(option) || option.eq_ignore_ascii_case(b"rename-command");
-        if is_secret { SecretValues::All } else { SecretValues::None }
+        if is_secret { SecretValueScope::All } else { SecretValueScope::None }
     });
     if redis::is_invoked_as_redis() {
         return redis::main();
@@ -200,7 +200,7 @@ fn failure(error: Error) -> Failure {
         Error::Listen { ref source, .. } if source.kind() == io::ErrorKind::AddrInUse => {
             let advice = "stop the program that listens there, or choose another address: --port \
                           sets the port for clients, and --admin-address that of the console";
-            Failure::new(exit, error.to_string()).with_hint_for(exit, advice)
+            Failure::new(exit, error.to_string()).with_hint_if_exit_code(exit, advice)
         }
         error => Failure::new(exit, error.to_string()),
     }

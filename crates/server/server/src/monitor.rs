@@ -70,9 +70,9 @@ fn watch_committer(watchdog: &Arc<Watchdog>, sync_queue: &Arc<SyncQueue>) {
 /// Fails if the thread cannot be spawned.
 pub(crate) fn start(server: &Server) -> io::Result<PeriodicThread> {
     let watchdog = Arc::clone(&server.watchdog);
-    server.jobs.register_with(&watchdog);
+    server.jobs.register_pools_with_watchdog(&watchdog);
     let data = Arc::downgrade(&server.data);
-    watchdog.watch(Activity::Eviction, move || data.upgrade()?.write_stall_eviction_progress());
+    watchdog.watch(Activity::Eviction, move || data.upgrade()?.eviction_progress_if_stalled());
     match &server.cluster {
         Some(cluster) => watch_runtime(&watchdog, &cluster.runtime),
         None => watch_committer(&watchdog, &server.log.sync_queue),
@@ -82,7 +82,7 @@ pub(crate) fn start(server: &Server) -> io::Result<PeriodicThread> {
     PeriodicThread::start("aryavarth-watch", interval.min(CHECK_INTERVAL), move |sleep| {
         let mut keep_alive = keep_alive;
         while sleep() {
-            watchdog.check();
+            watchdog.check_for_stall();
             if let Some(keep_alive) =
                 keep_alive.as_mut().filter(|_| watchdog.current_stall().is_none())
             {

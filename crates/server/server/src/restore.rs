@@ -110,7 +110,10 @@ fn keep_indexes_of(server: &Server, prefix: &[u8]) -> Result<()> {
 
 /// Checks that a backup entry is exactly one complete command. The server would wait indefinitely
 /// for the rest of a truncated one.
-pub(crate) fn check_command<'a>(decoder: &'a mut Decoder, entry: &'a [u8]) -> Result<Args<'a>> {
+pub(crate) fn decode_single_command<'a>(
+    decoder: &'a mut Decoder,
+    entry: &'a [u8],
+) -> Result<Args<'a>> {
     match decoder.decode(entry, &Limits::REPLAYED) {
         Ok(DecodeOutcome::Request(length))
             if length == entry.len() && !decoder.args(entry).is_empty() =>

@@ -361,7 +361,7 @@ impl Server {
     /// On `forward-port`, every node reports `master`, because a load balancer may pick any node
     /// and some clients refuse to write to a replica. The true roles are still reported while the
     /// server replicates from Redis, since it then rejects writes anyway.
-    pub(crate) fn reported_leader(&self, session: &Session) -> Option<FollowerStatus> {
+    pub(crate) fn reported_follower_status(&self, session: &Session) -> Option<FollowerStatus> {
         let replicated = self.replicated.as_ref()?;
         let is_master =
             session.client().flags().is_forward_port_client() && !self.replica.is_read_only();

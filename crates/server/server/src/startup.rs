@@ -232,7 +232,7 @@ fn start_in_directory(
     before_serving: &dyn Fn(),
 ) -> Result<RunningServer> {
     let directory = disk.absolute(&config.dir).unwrap_or_else(|_| config.dir.clone());
-    rdb_files::names::check_settings(&config).map_err(Error::OldData)?;
+    rdb_files::names::reject_reserved_file_names(&config).map_err(Error::OldData)?;
     if let Some(disk) =
         transient::choose_disk(&disk, &mut config, sources, &directory).map_err(old_data)?
     {
@@ -601,7 +601,7 @@ pub(crate) fn build_server(
     // Make the directory absolute so that messages show the full path.
     config.dir = disk.absolute(&config.dir).unwrap_or(config.dir);
     // The store is configured not to sync the log itself, because the committer thread does that.
-    let data_dir = DataDir::on_disk(Arc::clone(&disk), &config.dir);
+    let data_dir = DataDir::with_disk(Arc::clone(&disk), &config.dir);
     let options = config.store_options().durability(Durability::Os).disk(disk);
     let options = memory_budget::fit_options_to_memory(options, &config);
     let durability = Arc::new(DurabilityPolicy::new(config.durability));
@@ -627,7 +627,7 @@ pub(crate) fn build_server(
         // determined.
         let store = KvStore::open_with(&config.dir, options.timekeeper(Timekeeper::Cluster))?;
         if !ReplicationPosition::exists_in(&store) {
-            store.clock().set(0);
+            store.clock().correct_and_start(0);
         }
         reject_cluster_directory(&data_dir, &store)?;
         let log = LocalLog::new(store.clone(), Arc::clone(&durability), Arc::clone(&queue));

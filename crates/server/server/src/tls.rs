@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use aryavarth_connections::net::listener::SharedTls;
 use aryavarth_replication::{Certificates, Tls as PeerTls};
-use aryavarth_settings::{ClientCertificates, Config, TlsVersion, warn_if_world_readable};
+use aryavarth_settings::{ClientCertificatePolicy, Config, TlsVersion, warn_if_world_readable};
 use parking_lot::RwLock;
 use rustls::pki_types::pem::{Error as PemError, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -278,14 +278,14 @@ fn versions(config: &Config) -> Vec<&'static SupportedProtocolVersion> {
 
 /// Builds the client certificate verifier selected by `tls-auth-clients`.
 fn verifier(config: &Config) -> Result<Arc<dyn ClientCertVerifier>, TlsConfigError> {
-    if config.tls_auth_clients == ClientCertificates::No {
+    if config.tls_auth_clients == ClientCertificatePolicy::No {
         return Ok(WebPkiClientVerifier::no_client_auth());
     }
     let authority = TlsFile::from_setting("tls-ca-cert-file", config.tls_ca_cert_file.as_ref());
     let roots = authority.roots()?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
-    if config.tls_auth_clients == ClientCertificates::Optional {
+    if config.tls_auth_clients == ClientCertificatePolicy::Optional {
         builder = builder.allow_unauthenticated();
     }
     builder.build().map_err(|error| authority.problem(error))

@@ -80,7 +80,7 @@ use self::connections::Connections;
 use self::deliver::DeliveryQueue;
 use self::ready::SchedulingClass;
 use self::requests::evaluate;
-use self::subscriptions::SubscriptionCheck;
+use self::subscriptions::SubscriptionCheckPass;
 use crate::dispatch::WaitCondition;
 use crate::error::{Error, Result};
 use crate::jobs::PendingFetches;
@@ -105,7 +105,7 @@ pub struct Worker {
     /// Messages from other threads that have been received but not yet handled.
     inbox: VecDeque<WorkerMessage>,
     deliveries: DeliveryQueue,
-    subscription_check: SubscriptionCheck,
+    subscription_check: SubscriptionCheckPass,
     /// Connections that are blocked until a deadline passes or a condition, such as a key lock,
     /// clears.
     blocked: Vec<usize>,
@@ -172,7 +172,7 @@ impl Worker {
             server,
             inbox: VecDeque::new(),
             deliveries: DeliveryQueue::default(),
-            subscription_check: SubscriptionCheck::default(),
+            subscription_check: SubscriptionCheckPass::default(),
             blocked: Vec::new(),
             scratch: vec![0; READ_SIZE],
             ahead: RequestLookahead::default(),
@@ -259,14 +259,14 @@ impl Worker {
             self.last_check = now;
             self.progress.advance();
             self.connections.enforce_limits(now);
-            self.acceptor.retry(&mut self.connections);
-            self.subscription_check.begin(&self.connections);
+            self.acceptor.retry_failed_accepts(&mut self.connections);
+            self.subscription_check.begin_if_needed(&self.connections);
             self.cancel_stale_key_waits();
             self.recheck_blocked_clients();
             if self.number == 0 {
                 self.server.collect_peer_traffic();
                 self.server.stats.sample(now);
-                self.server.check_leaders_and_expiry();
+                self.server.poll_leader_changes_and_expiry();
                 self.server.remove_stale_cursors();
                 self.has_expired_keys = true;
                 self.server.tls.certificate_expiries().log_expiry_warnings(now);

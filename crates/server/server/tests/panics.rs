@@ -247,7 +247,7 @@ fn settings(directory: &Path, is_node: bool) -> (Config, ConfigSources) {
     let peer = format!("127.0.0.1:{}", free_port("127.0.0.1"));
     let mut setup = TestServer::new()
         .unset("unixsocket")
-        .with_port()
+        .with_free_tcp_port()
         .set("bind", "127.0.0.1")
         .set("dir", directory.display())
         .set("admin-address", "127.0.0.1:0")

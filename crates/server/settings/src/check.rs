@@ -7,7 +7,7 @@ use aryavarth_topology::CLUSTERED_DATABASES;
 
 use super::error::{ConfigProblem, SettingOrigin};
 use super::table::Config;
-use super::types::{ClientCertificates, Compression, SavePoints, Switch};
+use super::types::{ClientCertificatePolicy, Compression, SavePoints, Switch};
 
 /// How long the change stream is retained for backups if `changes-keep` is not set.
 const CHANGES_KEPT_FOR_BACKUPS: Duration = Duration::from_secs(3600);
@@ -38,7 +38,7 @@ impl SettingConflict {
 pub fn find_conflicts(config: &Config) -> Vec<SettingConflict> {
     let with_tls = config.tls_port != 0;
     let with_tcp = !config.bind.is_empty() && (config.port != 0 || with_tls);
-    let authenticates = config.tls_auth_clients != ClientCertificates::No;
+    let authenticates = config.tls_auth_clients != ClientCertificatePolicy::No;
     let with_sentinel = config.sentinel_port != 0;
     let rules = [
         (
@@ -151,7 +151,7 @@ impl Config {
     /// them.
     pub fn change_retention(&self) -> Option<Duration> {
         let for_backups = self.backup_to.reveal().map(|_| CHANGES_KEPT_FOR_BACKUPS);
-        self.changes_keep.positive_duration().or(for_backups)
+        self.changes_keep.nonzero_duration().or(for_backups)
     }
 
     /// Returns whether keys are evicted when the data reaches `maxmemory`.

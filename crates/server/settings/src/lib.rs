@@ -68,9 +68,9 @@ pub use shared::{Assignments, cluster_setting_name};
 pub use table::{Config, SETTINGS};
 pub use types::{
     AclUserDefinition, AofFolder, AofName, BindAddress, BindFailurePolicy, Bytes,
-    ChannelsOfNewUsers, ClientCertificates, ConsoleReach, DisklessLoad, EnabledFor, EvictionPolicy,
-    FileMode, HostName, KeyEvents, LogFormat, LogLevel, MasterName, Microseconds, Milliseconds,
-    OnCorruption, OnTimeout, OutputLimit, OutputLimits, Percentiles, RdbFormat, RdbName, Reads,
-    ReplicaFormat, ReplicaOfAddress, ReplicaReads, Routing, SavePoints, Seconds, Secret,
-    ShutdownFlag, ShutdownFlags, SizeOrPercent, Switch, TimeSpan, TlsVersion,
+    ClientCertificatePolicy, ConsoleAccessPolicy, DefaultChannelAccess, DisklessLoad, EnabledFor,
+    EvictionPolicy, FileMode, HostName, KeyEvents, LogFormat, LogLevel, MasterName, Microseconds,
+    Milliseconds, OnCorruption, OutputLimit, OutputLimits, Percentiles, RdbFormat, RdbName, Reads,
+    ReplicaFormat, ReplicaOfAddress, ReplicaReads, Routing, SavePoints, SearchTimeoutPolicy,
+    Seconds, Secret, ShutdownFlag, ShutdownFlags, SizeOrPercent, Switch, TimeSpan, TlsVersion,
 };

@@ -15,12 +15,12 @@ use super::kind::SettingType;
 use super::redis::RedisOptions;
 use super::setting::{Bounds, Mutability, Section, Setting};
 use super::types::{
-    AclUserDefinition, AofFolder, AofName, BindAddress, Bytes, ChannelsOfNewUsers,
-    ClientCertificates, Compression, ConsoleReach, DisklessLoad, EnabledFor, EvictionPolicy,
-    FileMode, HostName, KeyEvents, LogFormat, LogLevel, MasterName, Microseconds, Milliseconds,
-    OnCorruption, OnTimeout, OutputLimits, Percentiles, RdbFormat, RdbName, Reads, ReplicaFormat,
-    ReplicaOfAddress, ReplicaReads, Routing, SavePoints, Seconds, Secret, ShutdownFlags,
-    SizeOrPercent, Switch, TimeSpan, TlsVersion,
+    AclUserDefinition, AofFolder, AofName, BindAddress, Bytes, ClientCertificatePolicy,
+    Compression, ConsoleAccessPolicy, DefaultChannelAccess, DisklessLoad, EnabledFor,
+    EvictionPolicy, FileMode, HostName, KeyEvents, LogFormat, LogLevel, MasterName, Microseconds,
+    Milliseconds, OnCorruption, OutputLimits, Percentiles, RdbFormat, RdbName, Reads,
+    ReplicaFormat, ReplicaOfAddress, ReplicaReads, Routing, SavePoints, SearchTimeoutPolicy,
+    Seconds, Secret, ShutdownFlags, SizeOrPercent, Switch, TimeSpan, TlsVersion,
 };
 
 /// The largest C `int`, which is the upper bound of many Redis settings.
@@ -68,7 +68,7 @@ settings! {
         /// PEM file with the certificate authorities that are trusted to sign client certificates
         "tls-ca-cert-file" tls_ca_cert_file: Option<PathBuf> = None, Live;
         /// Whether clients must present a certificate when they connect with TLS
-        "tls-auth-clients" tls_auth_clients: ClientCertificates = ClientCertificates::Yes, Live;
+        "tls-auth-clients" tls_auth_clients: ClientCertificatePolicy = ClientCertificatePolicy::Yes, Live;
         /// TLS versions that the server accepts
         "tls-protocols" tls_protocols: Vec<TlsVersion> =
             vec![TlsVersion::V12, TlsVersion::V13], Live;
@@ -76,8 +76,8 @@ settings! {
         "auth-timeout" auth_timeout: TimeSpan =
             TimeSpan(std::time::Duration::from_secs(60)), [0, 86_400_000] "", Live;
         /// Pub/Sub channels that new users may access: allchannels (all) or resetchannels (none)
-        "acl-pubsub-default" acl_pubsub_default: ChannelsOfNewUsers =
-            ChannelsOfNewUsers::None, Live;
+        "acl-pubsub-default" acl_pubsub_default: DefaultChannelAccess =
+            DefaultChannelAccess::None, Live;
         /// Maximum number of entries in `ACL LOG`
         "acllog-max-len" acllog_max_len: u32 = 128, [0, 1_000_000] "entries", Live;
     }
@@ -129,7 +129,7 @@ settings! {
         "search-default-dialect" search_default_dialect: u32 = 1, [1, 4] "", Live;
         /// What a search does when it times out: fail (returns an error) or return (returns no
         /// results, with a warning in RESP3)
-        "search-on-timeout" search_on_timeout: OnTimeout = OnTimeout::Fail, Live;
+        "search-on-timeout" search_on_timeout: SearchTimeoutPolicy = SearchTimeoutPolicy::Fail, Live;
         /// Minimum length of a term or tag used with `*` in a query; shorter ones match nothing
         "search-min-prefix" search_min_prefix: usize = 2, [1, i64::MAX] "bytes", Live;
         /// Maximum number of terms or tags that a pattern expands to in each field; further matches
@@ -335,7 +335,7 @@ settings! {
         "admin-hosts" admin_hosts: Vec<HostName> = Vec::new(), Live;
         /// Who can open the web console: all (anyone who can reach the admin endpoint), local
         /// (browsers on this machine or using a forwarded port) or none
-        "admin-console" admin_console: ConsoleReach = ConsoleReach::All, Restart;
+        "admin-console" admin_console: ConsoleAccessPolicy = ConsoleAccessPolicy::All, Restart;
         /// Keyspace notifications to publish, using the Redis letters: K or E, plus event classes
         /// such as A for all
         "notify-keyspace-events" notify_keyspace_events: KeyEvents = KeyEvents::NONE, Live;

@@ -68,7 +68,7 @@ pub fn reject_url(path: &Path) -> Result<()> {
     // The message does not quote the path, because a URL may contain a password.
     let failure = Failure::new(Exit::Usage, "a URL was given where a local path is needed");
     let advice = "--addr names a server; a server with `backup-to` writes to object storage";
-    Err(failure.with_hint_for(Exit::Usage, advice))
+    Err(failure.with_hint_if_exit_code(Exit::Usage, advice))
 }
 
 // --- reading ---

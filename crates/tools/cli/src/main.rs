@@ -39,7 +39,7 @@ mod units;
 
 use std::process::ExitCode;
 
-use aryavarth_diagnostics::arguments::{SecretValues, hide_secrets, original_arguments};
+use aryavarth_diagnostics::arguments::{SecretValueScope, hide_secrets, original_arguments};
 use aryavarth_diagnostics::{command_line, exit, failure, logical_backup};
 
 use crate::arguments::Arguments;
@@ -47,9 +47,9 @@ use crate::output::{Output, OutputStyle};
 
 fn main() -> ExitCode {
     hide_secrets(|option| match option {
-        b"a" | b"pass" | b"password" => SecretValues::First,
-        _ if aryavarth_settings::is_secret(option) => SecretValues::First,
-        _ => SecretValues::None,
+        b"a" | b"pass" | b"password" => SecretValueScope::First,
+        _ if aryavarth_settings::is_secret(option) => SecretValueScope::First,
+        _ => SecretValueScope::None,
     });
     let mut words = original_arguments().iter().cloned();
     if words.next().is_some_and(|program| redis_cli::is_redis_cli_name(&program)) {

@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 
 /// Which values of an option are secret.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SecretValues {
+pub enum SecretValueScope {
     None,
     First,
     /// All arguments up to the next option are secret.
@@ -34,7 +34,7 @@ pub fn version_option() -> clap::Arg {
 ///
 /// `classify_option` is called with each option name, without its dashes, to determine which of its
 /// values are secret. This function does nothing on systems without Linux's `/proc`.
-pub fn hide_secrets(classify_option: impl Fn(&[u8]) -> SecretValues) {
+pub fn hide_secrets(classify_option: impl Fn(&[u8]) -> SecretValueScope) {
     let mut words: Vec<Vec<u8>> =
         original_arguments().iter().map(|word| word.as_encoded_bytes().to_vec()).collect();
     let line = words.join(&0);
@@ -45,12 +45,12 @@ pub fn hide_secrets(classify_option: impl Fn(&[u8]) -> SecretValues) {
     }
 }
 
-fn mask(words: &mut [Vec<u8>], secrets_of: impl Fn(&[u8]) -> SecretValues) {
-    let mut secrets = SecretValues::None;
+fn mask(words: &mut [Vec<u8>], secrets_of: impl Fn(&[u8]) -> SecretValueScope) {
+    let mut secrets = SecretValueScope::None;
     let mut lacks_value = false;
     for word in words.iter_mut().skip(1) {
         if std::mem::take(&mut lacks_value)
-            || (secrets == SecretValues::All && !word.starts_with(b"--"))
+            || (secrets == SecretValueScope::All && !word.starts_with(b"--"))
         {
             word.fill(b'*');
             continue;
@@ -58,9 +58,9 @@ fn mask(words: &mut [Vec<u8>], secrets_of: impl Fn(&[u8]) -> SecretValues) {
         let dashes = word.iter().take_while(|byte| **byte == b'-').count();
         let end = word.iter().position(|byte| *byte == b'=' || byte.is_ascii_whitespace());
         let name = &word[dashes..end.unwrap_or(word.len())];
-        secrets = if dashes == 0 { SecretValues::None } else { secrets_of(name) };
+        secrets = if dashes == 0 { SecretValueScope::None } else { secrets_of(name) };
         match (secrets, end) {
-            (SecretValues::None, _) => mask_url(word),
+            (SecretValueScope::None, _) => mask_url(word),
             (_, Some(end)) => word[end + 1..].fill(b'*'),
             (_, None) => lacks_value = true,
         }
@@ -105,9 +105,9 @@ mod tests {
         ] {
             let mut words: Vec<Vec<u8>> = line.split('|').map(Vec::from).collect();
             mask(&mut words, |name| match name {
-                b"a" => SecretValues::First,
-                b"user" => SecretValues::All,
-                _ => SecretValues::None,
+                b"a" => SecretValueScope::First,
+                b"user" => SecretValueScope::All,
+                _ => SecretValueScope::None,
             });
             assert_eq!(String::from_utf8(words.join(&b'|')).unwrap(), expected);
         }

@@ -76,7 +76,7 @@ impl Exit {
     }
 
     /// Returns the name used as `kind` in JSON errors: `{"error":{"kind":…}}`.
-    pub fn kind(self) -> &'static str {
+    pub fn json_error_kind(self) -> &'static str {
         match self {
             Exit::Done => "done",
             Exit::NotFound => "not_found",
@@ -135,7 +135,7 @@ pub fn help_table() -> String {
     let mut table = "Exit codes (and \"kind\" of errors with --json):\n".to_owned();
     for exit in Exit::ALL {
         let code = exit.code();
-        let kind = exit.kind();
+        let kind = exit.json_error_kind();
         let meaning = exit.description();
         writeln!(table, "  {code:>2}  {kind:<15}  {meaning}").expect("a String takes all text");
     }
@@ -150,7 +150,13 @@ mod tests {
     fn codes_count_up_and_kinds_differ() {
         for (index, exit) in Exit::ALL.into_iter().enumerate() {
             assert_eq!(usize::from(exit.code()), index);
-            assert!(Exit::ALL.iter().filter(|other| other.kind() == exit.kind()).count() == 1);
+            assert!(
+                Exit::ALL
+                    .iter()
+                    .filter(|other| other.json_error_kind() == exit.json_error_kind())
+                    .count()
+                    == 1
+            );
         }
     }
 }

@@ -104,7 +104,7 @@ impl Failure {
     }
 
     /// Sets `advice` as the hint if the failure's exit code is `exit_code`.
-    pub fn with_hint_for(mut self, exit_code: Exit, advice: impl Into<String>) -> Failure {
+    pub fn with_hint_if_exit_code(mut self, exit_code: Exit, advice: impl Into<String>) -> Failure {
         if let Failure::Reported { exit, hint, .. } = &mut self
             && *exit == exit_code
         {
@@ -114,10 +114,14 @@ impl Failure {
     }
 
     /// Sets `advice` as the hint if the failure's exit code is `exit_code` and it has no hint yet.
-    pub fn with_default_hint_for(self, exit_code: Exit, advice: impl Into<String>) -> Failure {
+    pub fn with_default_hint_if_exit_code(
+        self,
+        exit_code: Exit,
+        advice: impl Into<String>,
+    ) -> Failure {
         match self {
             Failure::Reported { hint: Some(_), .. } => self,
-            bare => bare.with_hint_for(exit_code, advice),
+            bare => bare.with_hint_if_exit_code(exit_code, advice),
         }
     }
 
@@ -176,7 +180,7 @@ impl From<Error> for Failure {
         };
         let failure = Failure::new(exit, error.to_string());
         match permission::permission_hint(&error) {
-            Some(advice) => failure.with_hint_for(exit, advice),
+            Some(advice) => failure.with_hint_if_exit_code(exit, advice),
             None => failure,
         }
     }
@@ -199,7 +203,7 @@ pub fn describe_corruption(error: &Error) -> String {
 pub fn warn(style: OutputStyle, exit: Exit, message: &str) {
     print_to_stderr(&match style {
         OutputStyle::Json => {
-            let body = Body { kind: exit.kind(), message, hint: None };
+            let body = Body { kind: exit.json_error_kind(), message, hint: None };
             serde_json::json!({ "warning": body }).to_string()
         }
         OutputStyle::Text => format!("aryavarth: warning: {message}"),
@@ -226,7 +230,7 @@ fn first_paragraph(text: &str) -> String {
 }
 
 fn json(exit: Exit, message: &str, hint: Option<&str>) -> String {
-    let report = Report { error: Body { kind: exit.kind(), message, hint } };
+    let report = Report { error: Body { kind: exit.json_error_kind(), message, hint } };
     serde_json::to_string(&report).expect("two strings are always JSON")
 }
 

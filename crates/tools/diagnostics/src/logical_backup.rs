@@ -34,5 +34,5 @@ pub fn reject_backup_directory(directory: &Path) -> Result<()> {
     let text = format!("{} is a backup, not a store", directory.display());
     let restore = CommandLine::in_directory("NEW").append_unquoted("restore").argument(directory);
     let advice = format!("{restore} creates a store from it");
-    Err(Failure::new(Exit::NoStore, text).with_hint_for(Exit::NoStore, advice))
+    Err(Failure::new(Exit::NoStore, text).with_hint_if_exit_code(Exit::NoStore, advice))
 }

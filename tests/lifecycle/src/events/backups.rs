@@ -18,7 +18,10 @@ const STREAM_WITHOUT_FIELDS: &[u8] = b"aryavarth\0\
 
 /// Sends `RESTORE` with an invalid value that could not be read back from a backup, and checks that
 /// it is rejected without changing the key. The test then continues on a restored backup.
-pub fn reject_invalid_restore_payload(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+pub fn check_invalid_restore_is_rejected(
+    world: &mut TestEnvironment<'_>,
+    lines: &[String],
+) -> Result {
     world.write(&["SET {a}valid 1".to_owned()])?;
     let mut client = world.site.endpoint().connect()?;
     for line in ["RESTORE {a}invalid 0 ?", "RESTORE {a}valid 0 ? REPLACE"] {

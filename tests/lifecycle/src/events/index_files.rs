@@ -63,7 +63,7 @@ fn spoil(
     world.write(lines)
 }
 
-pub fn remove(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+pub fn remove_index_files(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     spoil(world, lines, |file| Ok(fs::remove_file(file)?))
 }
 

@@ -98,7 +98,7 @@ fn start_on_other_files(world: &mut TestEnvironment<'_>) -> Result {
 }
 
 /// Checks that Redis can load a copy of the `dump.rdb` saved by the running server.
-pub fn save(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+pub fn check_redis_loads_saved_rdb(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let port = world.site.port();
     if world.configuration.satisfies("files=save") {

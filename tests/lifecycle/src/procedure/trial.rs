@@ -182,7 +182,7 @@ impl DifferentialRun {
     }
 
     fn check(&mut self) -> Result {
-        aryavarth_testkit::check_processes();
+        aryavarth_testkit::assert_no_process_failed();
         self.redis.await_idle().map_err(|it| it.with_context("the side of Redis"))?;
         self.ours.await_idle().map_err(|it| it.with_context("our side"))?;
         let mut primaries = Vec::new();

@@ -16,7 +16,7 @@ use aryavarth::disk::sim::Random;
 use aryavarth_replication::ShardId;
 use aryavarth_server::simulation::{SimServer, SimulatedClientSocket};
 use aryavarth_testkit::Reply;
-use aryavarth_testkit::linearizability::{Answer, Request};
+use aryavarth_testkit::linearizability::{ObservedReply, Request};
 use aryavarth_topology::{ShardCount, Slot};
 use parking_lot::Mutex;
 
@@ -94,13 +94,13 @@ pub fn hash_tag_for_shard(shards: ShardCount, shard: ShardId) -> String {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Response {
     /// The logical result of the request.
-    pub answer: Answer,
+    pub answer: ObservedReply,
     /// The expiry time of the value, if the reply included it.
     pub deadline: Option<Deadline>,
 }
 
-impl From<Answer> for Response {
-    fn from(answer: Answer) -> Response {
+impl From<ObservedReply> for Response {
+    fn from(answer: ObservedReply) -> Response {
         Response { answer, deadline: None }
     }
 }
@@ -269,7 +269,7 @@ impl Connection {
         &mut self,
         subject: &TestRegister,
         bound: Duration,
-    ) -> Result<Answer, RequestFailure> {
+    ) -> Result<ObservedReply, RequestFailure> {
         let bound = bound.as_millis().to_string();
         let begin = command(&[b"READONLY", b"MAXSTALENESS", bound.as_bytes()]);
         let mut look = commands(subject, Request::Read, false);
@@ -309,12 +309,12 @@ impl Connection {
         subject: &TestRegister,
         more: u64,
         think: Duration,
-    ) -> Result<Answer, RequestFailure> {
+    ) -> Result<ObservedReply, RequestFailure> {
         let mut look = vec![[vec![b"WATCH".to_vec()], subject.keys.clone()].concat()];
         look.extend(commands(subject, Request::Read, false));
         // Nothing has been written yet, so a failure here is treated like a failed read.
         let seen = self.send_pipeline(Request::Read, &look).await?;
-        let Answer::Value(before) = answer(subject, Request::Read, &[seen])? else {
+        let ObservedReply::Value(before) = answer(subject, Request::Read, &[seen])? else {
             return Err(RequestFailure::Wrong("a read returns no value".into()));
         };
         tokio::time::sleep(think).await;
@@ -324,7 +324,7 @@ impl Connection {
             Reply::Array(parts) => match parts.last() {
                 // The write failed because an element of the collection could not be read.
                 Some(Reply::Error(text)) => Err(classify_error(text)),
-                _ => Ok(Answer::Sum(sum)),
+                _ => Ok(ObservedReply::Sum(sum)),
             },
             Reply::Null => Err(RequestFailure::NotNow),
             reply => Err(RequestFailure::Wrong(format!("EXEC: {reply:?}"))),
@@ -385,7 +385,7 @@ fn answer(
     subject: &TestRegister,
     request: Request,
     replies: &[Reply],
-) -> Result<Answer, RequestFailure> {
+) -> Result<ObservedReply, RequestFailure> {
     if subject.content == Content::Hash {
         return collections::interpret_replies(request, replies);
     }
@@ -400,20 +400,24 @@ fn answer(
     if answers.all(|other| other == Some(first)) { Ok(first) } else { Err(wrong()) }
 }
 
-fn interpret_reply(subject: &TestRegister, request: Request, reply: &Reply) -> Option<Answer> {
+fn interpret_reply(
+    subject: &TestRegister,
+    request: Request,
+    reply: &Reply,
+) -> Option<ObservedReply> {
     let pair = i64::try_from(subject.keys.len()).ok()?;
     Some(match (request, reply) {
-        (Request::Read, Reply::Null) => Answer::Value(None),
+        (Request::Read, Reply::Null) => ObservedReply::Value(None),
         (Request::Read, Reply::Bulk(value)) => {
-            Answer::Value(Some(std::str::from_utf8(value).ok()?.parse().ok()?))
+            ObservedReply::Value(Some(std::str::from_utf8(value).ok()?.parse().ok()?))
         }
-        (Request::Set(_), Reply::Simple(ok)) if ok == "OK" => Answer::Done,
-        (Request::Add(_), Reply::Integer(sum)) => Answer::Sum(u64::try_from(*sum).ok()?),
-        (Request::Remove, Reply::Integer(0)) => Answer::Removed(false),
-        (Request::Remove, Reply::Integer(count)) if *count == pair => Answer::Removed(true),
-        (Request::Claim(_), Reply::Simple(ok)) if ok == "OK" => Answer::Claimed(true),
-        (Request::Claim(_), Reply::Null | Reply::Integer(0)) => Answer::Claimed(false),
-        (Request::Claim(_), Reply::Integer(1)) => Answer::Claimed(true),
+        (Request::Set(_), Reply::Simple(ok)) if ok == "OK" => ObservedReply::Done,
+        (Request::Add(_), Reply::Integer(sum)) => ObservedReply::Sum(u64::try_from(*sum).ok()?),
+        (Request::Remove, Reply::Integer(0)) => ObservedReply::Removed(false),
+        (Request::Remove, Reply::Integer(count)) if *count == pair => ObservedReply::Removed(true),
+        (Request::Claim(_), Reply::Simple(ok)) if ok == "OK" => ObservedReply::Claimed(true),
+        (Request::Claim(_), Reply::Null | Reply::Integer(0)) => ObservedReply::Claimed(false),
+        (Request::Claim(_), Reply::Integer(1)) => ObservedReply::Claimed(true),
         _ => return None,
     })
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 use aryavarth::disk::sim::Random;
 use aryavarth_replication::ShardId;
 use aryavarth_testkit::Reply;
-use aryavarth_testkit::linearizability::{Answer, Request};
+use aryavarth_testkit::linearizability::{ObservedReply, Request};
 
 use super::client_protocol::{
     Command, RequestFailure, RequestStyle, TestRegister, command, wrap_in_transaction,
@@ -136,12 +136,17 @@ pub fn build_commands(key: &[u8], request: Request, use_transaction: bool) -> Ve
 }
 
 /// Interprets the replies to a request on a hash as its logical result.
-pub fn interpret_replies(request: Request, replies: &[Reply]) -> Result<Answer, RequestFailure> {
+pub fn interpret_replies(
+    request: Request,
+    replies: &[Reply],
+) -> Result<ObservedReply, RequestFailure> {
     let wrong = || RequestFailure::Wrong(format!("{request:?} of a hash: {replies:?}"));
     Ok(match (request, replies) {
-        (Request::Read, [Reply::Array(fields)]) => Answer::Value(value(fields).ok_or_else(wrong)?),
-        (Request::Set(_), [.., Reply::Integer(_)]) => Answer::Done,
-        (Request::Remove, [Reply::Integer(count)]) => Answer::Removed(*count == 1),
+        (Request::Read, [Reply::Array(fields)]) => {
+            ObservedReply::Value(value(fields).ok_or_else(wrong)?)
+        }
+        (Request::Set(_), [.., Reply::Integer(_)]) => ObservedReply::Done,
+        (Request::Remove, [Reply::Integer(count)]) => ObservedReply::Removed(*count == 1),
         _ => return Err(wrong()),
     })
 }

@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 use aryavarth::UnixMillis;
 use aryavarth::disk::sim::Random;
 use aryavarth_testkit::Reply;
-use aryavarth_testkit::linearizability::{Answer, Request};
+use aryavarth_testkit::linearizability::{ObservedReply, Request};
 
 use super::client_protocol::{Command, RequestFailure, command};
 use super::history::Call;
@@ -108,7 +108,7 @@ pub fn build_commands(key: &[u8], request: Request, ttl: TimeToLive) -> Vec<Comm
 pub fn interpret_replies(
     request: Request,
     replies: &[Reply],
-) -> Result<(Answer, Option<Deadline>), RequestFailure> {
+) -> Result<(ObservedReply, Option<Deadline>), RequestFailure> {
     let wrong = || RequestFailure::Wrong(format!("{request:?} of a key that expires: {replies:?}"));
     let (Reply::Integer(until), said) = replies.split_last().ok_or_else(wrong)? else {
         return Err(wrong());
@@ -120,20 +120,24 @@ pub fn interpret_replies(
     };
     let is_ok = |reply: &Reply| *reply == Reply::Simple("OK".into());
     let answer = match (request, said, deadline) {
-        (Request::Read, [Reply::Null], None) => Answer::Value(None),
+        (Request::Read, [Reply::Null], None) => ObservedReply::Value(None),
         (Request::Read, [Reply::Bulk(value)], Some(_)) => {
             let number = std::str::from_utf8(value).ok().and_then(|text| text.parse().ok());
-            Answer::Value(Some(number.ok_or_else(wrong)?))
+            ObservedReply::Value(Some(number.ok_or_else(wrong)?))
         }
-        (Request::Set(_), [ok], Some(Deadline::At(_))) if is_ok(ok) => Answer::Done,
-        (Request::Claim(_), [ok], Some(Deadline::At(_))) if is_ok(ok) => Answer::Claimed(true),
-        (Request::Claim(_), [Reply::Null], Some(_)) => Answer::Claimed(false),
+        (Request::Set(_), [ok], Some(Deadline::At(_))) if is_ok(ok) => ObservedReply::Done,
+        (Request::Claim(_), [ok], Some(Deadline::At(_))) if is_ok(ok) => {
+            ObservedReply::Claimed(true)
+        }
+        (Request::Claim(_), [Reply::Null], Some(_)) => ObservedReply::Claimed(false),
         (Request::Replace(_), [ok, Reply::Integer(0 | 1)], Some(_)) if is_ok(ok) => {
-            Answer::Replaced(true)
+            ObservedReply::Replaced(true)
         }
-        (Request::Replace(_), [Reply::Null, Reply::Integer(0)], None) => Answer::Replaced(false),
+        (Request::Replace(_), [Reply::Null, Reply::Integer(0)], None) => {
+            ObservedReply::Replaced(false)
+        }
         (Request::Remove, [Reply::Integer(removed @ (0 | 1))], None) => {
-            Answer::Removed(*removed == 1)
+            ObservedReply::Removed(*removed == 1)
         }
         _ => return Err(wrong()),
     };
@@ -141,10 +145,10 @@ pub fn interpret_replies(
 }
 
 /// Returns the value that the key holds after `request`, if the request and its answer reveal it.
-fn value_after(request: Request, answer: Option<Answer>) -> Option<u64> {
+fn value_after(request: Request, answer: Option<ObservedReply>) -> Option<u64> {
     match (request, answer) {
-        (_, Some(Answer::Value(value))) => value,
-        (_, Some(Answer::Claimed(false) | Answer::Replaced(false))) => None,
+        (_, Some(ObservedReply::Value(value))) => value,
+        (_, Some(ObservedReply::Claimed(false) | ObservedReply::Replaced(false))) => None,
         (Request::Set(value) | Request::Claim(value) | Request::Replace(value), _) => Some(value),
         _ => None,
     }
@@ -162,7 +166,7 @@ impl Deadlines {
     /// Fails if a different expiry time was already observed for the same value.
     pub fn record(
         &mut self,
-        (request, answer): (Request, Option<Answer>),
+        (request, answer): (Request, Option<ObservedReply>),
         deadline: Option<Deadline>,
     ) -> Result<(), String> {
         let Some(value) = value_after(request, answer) else { return Ok(()) };

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use aryavarth_testkit::linearizability::{Answer, Request};
+use aryavarth_testkit::linearizability::{ObservedReply, Request};
 use parking_lot::{Mutex, MutexGuard};
 
 use super::expiry::{Deadline, Deadlines};
@@ -22,7 +22,7 @@ pub fn begin_call(client: u64, key: &[u8], request: Request, now: u64) -> Call {
 }
 
 /// Completes `call` with the answer that arrived at `now`.
-pub fn complete_call(call: Call, answer: Answer, now: u64) -> Call {
+pub fn complete_call(call: Call, answer: ObservedReply, now: u64) -> Call {
     Call { end: Some((answer, now)), ..call }
 }
 

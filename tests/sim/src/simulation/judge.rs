@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aryavarth_replication::ShardId;
 use aryavarth_testkit::Reply;
-use aryavarth_testkit::linearizability::{Answer, Request};
+use aryavarth_testkit::linearizability::{ObservedReply, Request};
 use tokio::time::{Instant, timeout};
 
 use super::client_protocol::{
@@ -146,7 +146,7 @@ impl FinalCheckClient<'_> {
                 let words = RequestStyle::Until(TimeToLive::Forever);
                 let reported =
                     self.request_with_retries(shard, &subject, Request::Read, words).await?;
-                if let Answer::Value(Some(value)) = reported.answer
+                if let ObservedReply::Value(Some(value)) = reported.answer
                     && reported.deadline != Some(Deadline::Never)
                 {
                     return Ok(Some((value, reported.deadline)));

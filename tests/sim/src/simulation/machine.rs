@@ -380,7 +380,7 @@ impl Machine {
         let look = || -> aryavarth::Result<bool> {
             let mut scrub = process.store.begin_scrub()?;
             let mut is_corrupt = false;
-            while scrub.left() > 0 {
+            while scrub.remaining_bytes() > 0 {
                 process.store.scrub(&mut scrub, SCRUB_STEP_BYTES, |place| {
                     let is_quarantined =
                         process.store.is_quarantined(&place.error).unwrap_or(false);
@@ -423,7 +423,7 @@ impl Machine {
     }
 
     /// Makes one activity of the node's process hang, or lets it continue if `activity` is `None`.
-    pub fn freeze(&self, activity: Option<aryavarth_replication::Activity>) {
+    pub fn set_frozen_activity(&self, activity: Option<aryavarth_replication::Activity>) {
         if let Some(process) = self.process() {
             process.running.host.freeze_activity(activity);
         }
@@ -567,7 +567,7 @@ impl Machine {
             node_locations: self.environment.node_locations.clone(),
         };
         SimServerConfig {
-            data_dir: DataDir::on_disk(Arc::new(self.disk.clone()), HOME),
+            data_dir: DataDir::with_disk(Arc::new(self.disk.clone()), HOME),
             config: self.settings.config(self.id, &mut self.random),
             store: options(&self.disk, self.settings),
             peer: address(self.id),

@@ -191,7 +191,7 @@ fn pause_some(cluster: &mut Cluster, supervisor: &mut Supervisor) {
 fn stall_some(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     let Some(victim) = victim(cluster) else { return };
     let activity = *cluster.random.pick(&[Activity::Disk, Activity::SyncThread, Activity::Worker]);
-    cluster.machines[&victim].freeze(Some(activity));
+    cluster.machines[&victim].set_frozen_activity(Some(activity));
     let span = cluster.random.millis(2_000..=6_000);
     supervisor.schedule_recovery(span, RecoveryAction::Thaw(victim));
 }

@@ -110,7 +110,7 @@ impl RaftChecker {
         self.with(node, shard, |shard, reporter| {
             reporter.note(format_args!("append {} {:016x}", entry.id, entry.contents));
             shard.append(node, entry, reporter);
-            shard.check_slots(node, entry, self.most, reporter);
+            shard.check_no_writes_to_moved_slots(node, entry, self.most, reporter);
         });
     }
 

@@ -38,7 +38,7 @@ impl RecoveryAction {
             }
             RecoveryAction::Thaw(node) => {
                 if let Some(machine) = cluster.machines.get(&node) {
-                    machine.freeze(None);
+                    machine.set_frozen_activity(None);
                 }
             }
             RecoveryAction::Resume(node) => {

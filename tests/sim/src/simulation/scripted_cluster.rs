@@ -286,8 +286,8 @@ impl ScriptedCluster {
     }
 
     /// Makes a node's disk or one of its threads hang, or lets it continue if `activity` is `None`.
-    pub fn freeze(&self, machine: MachineId, activity: Option<Activity>) {
-        self.machines[&machine].freeze(activity);
+    pub fn set_frozen_activity(&self, machine: MachineId, activity: Option<Activity>) {
+        self.machines[&machine].set_frozen_activity(activity);
     }
 
     /// Suspends a node.

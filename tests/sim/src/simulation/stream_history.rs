@@ -115,7 +115,7 @@ impl StreamHistory {
     }
 
     /// Records an `XADD` whose reply arrived at time `replied_at`.
-    pub fn add(&mut self, entry: StreamEntry, replied_at: u64) -> Result<(), String> {
+    pub fn record_xadd(&mut self, entry: StreamEntry, replied_at: u64) -> Result<(), String> {
         self.added.insert(entry.0, replied_at);
         self.observe(entry)
     }
@@ -184,7 +184,7 @@ impl StreamHistory {
 
     /// Checks the stream's length and entries, as read by a transaction that started at
     /// `started_at`.
-    pub fn check_content(
+    pub fn check_length_and_entries(
         &mut self,
         length: i64,
         entries: &[StreamEntry],
@@ -218,7 +218,7 @@ impl StreamHistory {
         entries: &[StreamEntry],
         pending: &BTreeSet<StreamId>,
     ) -> Result<(), String> {
-        self.check_content(length, entries, u64::MAX)?;
+        self.check_length_and_entries(length, entries, u64::MAX)?;
         if let Some(id) = pending.iter().find(|id| self.acknowledged(**id).is_some()) {
             return Err(format!("the entry {id:?} is pending after it was acknowledged"));
         }
@@ -249,7 +249,7 @@ mod tests {
     fn history() -> StreamHistory {
         let mut stream = StreamHistory::default();
         for (entry, end) in [(ONE, 10), (TWO, 20), (THREE, 30)] {
-            stream.add(entry, end).unwrap();
+            stream.record_xadd(entry, end).unwrap();
         }
         stream.record_delivery(&[ONE, TWO]).unwrap();
         stream.acknowledge(ONE.0, true, 40).unwrap();
@@ -270,7 +270,7 @@ mod tests {
     fn what_a_correct_server_answers_is_accepted() {
         let mut stream = history();
         stream.record_redelivery(&[ONE, TWO], 40).unwrap();
-        stream.check_content(1, &[ONE], 20).unwrap();
+        stream.check_length_and_entries(1, &[ONE], 20).unwrap();
         stream.check_final_state(3, &[ONE, TWO, THREE], &ids(&[TWO])).unwrap();
         stream.begin_trim(TWO.0);
         stream.check_final_state(3, &[ONE, TWO, THREE], &ids(&[TWO])).unwrap();
@@ -285,15 +285,18 @@ mod tests {
     #[test]
     fn lost_and_repeated_entries_are_found() {
         let all = [ONE, TWO, THREE];
-        assert_wrong(history().check_content(2, &[ONE, TWO], 31), "(6, 0) is lost");
-        assert_wrong(history().check_content(2, &all, 31), "the length is 2");
-        assert_wrong(history().check_content(3, &[TWO, ONE, THREE], 31), "not in order");
-        assert_wrong(history().check_content(4, &[ONE, TWO, THREE, ((7, 0), 2)], 31), "twice");
-        assert_wrong(history().add((TWO.0, 4), 50), "is 4, and was 2");
+        assert_wrong(history().check_length_and_entries(2, &[ONE, TWO], 31), "(6, 0) is lost");
+        assert_wrong(history().check_length_and_entries(2, &all, 31), "the length is 2");
+        assert_wrong(history().check_length_and_entries(3, &[TWO, ONE, THREE], 31), "not in order");
+        assert_wrong(
+            history().check_length_and_entries(4, &[ONE, TWO, THREE, ((7, 0), 2)], 31),
+            "twice",
+        );
+        assert_wrong(history().record_xadd((TWO.0, 4), 50), "is 4, and was 2");
         let mut stream = history();
         stream.begin_trim(TWO.0);
         stream.end_trim(TWO.0, 50);
-        assert_wrong(stream.check_content(3, &all, 51), "after it was trimmed");
+        assert_wrong(stream.check_length_and_entries(3, &all, 51), "after it was trimmed");
     }
 
     #[test]

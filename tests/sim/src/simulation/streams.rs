@@ -127,7 +127,7 @@ impl Action {
             }
             (Action::Add { number, id }, Ok(Reply::Bulk(new))) => {
                 let new = decode_id(new).filter(|new| id.is_none_or(|id| id == *new));
-                stream.add((new.ok_or_else(wrong)?, number), end)?;
+                stream.record_xadd((new.ok_or_else(wrong)?, number), end)?;
             }
             (Action::Add { id: Some(_), .. }, Err(RequestFailure::Wrong(text)))
                 if text.starts_with(NOT_HIGHER) => {}
@@ -152,7 +152,7 @@ impl Action {
             (Action::Look, Ok(Reply::Array(parts))) => match parts.as_slice() {
                 [Reply::Integer(length), Reply::Array(entries)] => {
                     let entries = decode_entries(entries).ok_or_else(wrong)?;
-                    stream.check_content(*length, &entries, begun)?;
+                    stream.check_length_and_entries(*length, &entries, begun)?;
                 }
                 // Tolerate transient errors, because disk corruption may make the reads fail.
                 [Reply::Error(text), _] | [_, Reply::Error(text)]

@@ -71,5 +71,5 @@ use std::path::Path;
 #[test]
 fn clusters_answer_as_the_scripts_say() {
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
-    aryavarth_testkit::golden::check(&scripts, script::run);
+    aryavarth_testkit::golden::check_golden_scripts(&scripts, script::run);
 }

@@ -71,7 +71,7 @@ fn crash_at_disk_calls(step: usize) {
         let disk = session.cluster().disk(MachineId(3)).unwrap().clone();
         // An idle node is assumed to make no disk calls, so the disk calls that follow are made by
         // the recovery.
-        disk.crash_at(disk.calls() + call);
+        disk.crash_at(disk.device_call_count() + call);
         session.perform("!confirm");
         let is_interrupted = disk.is_crashed();
         run_script_lines(
@@ -168,7 +168,7 @@ fn recovery_plan_reports_a_partial_snapshot() {
         }
         run_script_lines(&mut session, "!sleep 9000ms; !cut 1 2 | 3; !start 3; !sleep 5000ms");
         let disk = session.cluster().disk(MachineId(3)).unwrap().clone();
-        disk.crash_at(disk.calls() + call);
+        disk.crash_at(disk.device_call_count() + call);
         run_script_lines(
             &mut session,
             "!repair; !sleep 4000ms; !crash 1; !crash 2; !kill 3; !start 3; @3",

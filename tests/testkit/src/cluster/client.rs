@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use crate::connection::Connection;
 use crate::reply::Reply;
 use crate::wait::TIMEOUT;
-use crate::watch::check_processes;
+use crate::watch::assert_no_process_failed;
 
 /// How long a client with short timeouts keeps searching for a responsive node.
 const SEARCH: Duration = Duration::from_secs(15);
@@ -110,7 +110,7 @@ impl Client {
                     return Outcome::Unknown;
                 }
             }
-            check_processes();
+            assert_no_process_failed();
             std::thread::sleep(Duration::from_millis(20));
             if self.habit == NodeSelection::Stays {
                 break;

@@ -39,7 +39,7 @@ struct TestNode {
 /// A leader can be silent for half this time without being replaced. A failover takes up to twice
 /// the timeout, and the balancer waits for three times the timeout.
 #[derive(Clone, Copy, Debug)]
-pub enum Timeouts {
+pub enum TimeoutPreset {
     /// The default timeout in production, for tests that check this default or that can tolerate an
     /// election at any time.
     Shipped = 1,
@@ -64,7 +64,7 @@ pub struct TestCluster {
     /// The initial number of shards, or `None` if shards are split as the cluster grows.
     shards: Option<u16>,
     lost_after: &'static str,
-    timeouts: Timeouts,
+    timeouts: TimeoutPreset,
     settings: &'static [&'static str],
     /// The `join` setting for all nodes. If it is `None`, the first node bootstraps the cluster.
     join: Option<String>,
@@ -95,7 +95,7 @@ impl TestCluster {
             sites: Vec::new(),
             shards: shards.into(),
             lost_after: "0s",
-            timeouts: Timeouts::Long,
+            timeouts: TimeoutPreset::Long,
             settings: &[],
             join: None,
             cluster_version: None,
@@ -109,7 +109,7 @@ impl TestCluster {
         cluster
     }
 
-    pub fn with_timeouts(mut self, timeouts: Timeouts) -> TestCluster {
+    pub fn with_timeouts(mut self, timeouts: TimeoutPreset) -> TestCluster {
         self.timeouts = timeouts;
         self
     }
@@ -202,7 +202,12 @@ impl TestCluster {
 
     /// Builds the command that runs a node with the given data directory, client address and peer
     /// address.
-    pub fn serve_command(&self, store: &Path, client_address: &str, peer_address: &str) -> Command {
+    pub fn build_serve_command(
+        &self,
+        store: &Path,
+        client_address: &str,
+        peer_address: &str,
+    ) -> Command {
         let mut command = isolated_command(&binary_path("aryavarth"));
         command
             .args(["serve", "--cluster"])
@@ -244,7 +249,8 @@ impl TestCluster {
     /// Starts a node's process without waiting for it to accept connections.
     pub fn start_process(&mut self, node: usize) {
         let site = &self.sites[node];
-        let mut command = self.serve_command(&self.store_path(node), &site.client, &site.peer);
+        let mut command =
+            self.build_serve_command(&self.store_path(node), &site.client, &site.peer);
         command.args(&site.settings);
         match (&self.join, node) {
             (Some(join), _) => command.env("ARYAVARTH_JOIN", join),
@@ -281,7 +287,7 @@ impl TestCluster {
         process
     }
 
-    /// Spawns a command built by [`serve_command`](TestCluster::serve_command), logging to the log
+    /// Spawns a command built by [`build_serve_command`](TestCluster::build_serve_command), logging to the log
     /// file of `node`. Returns immediately.
     pub fn start_command(&self, node: usize, command: &mut Command) -> Process {
         Process::spawn(command, &self.log_file(node)).unwrap()

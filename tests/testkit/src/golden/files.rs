@@ -19,7 +19,7 @@ enum Update {
 /// Runs all scripts (`*.txt`) in a directory. `run` receives a script's text and returns it with
 /// the actual output of its commands. Panics if any output differs, or if there are no scripts and
 /// `ONLY` is not set.
-pub fn check(directory: &Path, run: impl Fn(&str) -> String + Sync) {
+pub fn check_golden_scripts(directory: &Path, run: impl Fn(&str) -> String + Sync) {
     let scripts = scripts(directory);
     if env::var_os("ONLY").is_some() {
         // It is not an error if no script matches, because `ONLY` may name a script in another

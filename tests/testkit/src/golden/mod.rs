@@ -20,7 +20,7 @@ pub mod show;
 mod steps;
 mod words;
 
-pub use files::check;
+pub use files::check_golden_scripts;
 pub use pattern::preserve_matching_patterns;
 pub use steps::run_steps;
 pub use words::{split_args, unescape};

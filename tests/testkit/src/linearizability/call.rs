@@ -23,7 +23,7 @@ pub enum Request {
 
 /// The reply that a client received for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Answer {
+pub enum ObservedReply {
     /// The value that was read, or `None` if the key did not exist.
     Value(Option<u64>),
     /// Confirms that the value was set.
@@ -41,18 +41,20 @@ pub enum Answer {
 impl Request {
     /// Applies the request to a key holding `value`, and returns the expected reply and the new
     /// value.
-    pub fn apply(self, value: Option<u64>) -> (Answer, Option<u64>) {
+    pub fn apply(self, value: Option<u64>) -> (ObservedReply, Option<u64>) {
         match self {
-            Request::Read => (Answer::Value(value), value),
-            Request::Set(new) => (Answer::Done, Some(new)),
+            Request::Read => (ObservedReply::Value(value), value),
+            Request::Set(new) => (ObservedReply::Done, Some(new)),
             Request::Add(more) => {
                 let sum = value.unwrap_or(0).wrapping_add(more);
-                (Answer::Sum(sum), Some(sum))
+                (ObservedReply::Sum(sum), Some(sum))
             }
-            Request::Remove => (Answer::Removed(value.is_some()), None),
-            Request::Claim(new) => (Answer::Claimed(value.is_none()), value.or(Some(new))),
-            Request::Replace(new) => (Answer::Replaced(value.is_some()), value.and(Some(new))),
-            Request::Expire(old) => (Answer::Done, value.filter(|value| *value != old)),
+            Request::Remove => (ObservedReply::Removed(value.is_some()), None),
+            Request::Claim(new) => (ObservedReply::Claimed(value.is_none()), value.or(Some(new))),
+            Request::Replace(new) => {
+                (ObservedReply::Replaced(value.is_some()), value.and(Some(new)))
+            }
+            Request::Expire(old) => (ObservedReply::Done, value.filter(|value| *value != old)),
         }
     }
 }
@@ -68,5 +70,5 @@ pub struct Call<Key> {
     /// The time at which the request was sent.
     pub begun: u64,
     /// The reply and the time at which it arrived, or `None` if the outcome is unknown.
-    pub end: Option<(Answer, u64)>,
+    pub end: Option<(ObservedReply, u64)>,
 }

@@ -27,7 +27,7 @@ mod unknown;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-pub use call::{Answer, Call, Request};
+pub use call::{Call, ObservedReply, Request};
 use search::LinearizationSearch;
 
 /// Checks that the calls on each key are linearizable, assuming that no key exists initially.

@@ -23,14 +23,14 @@ use std::collections::BTreeMap;
 use std::fmt::{Display, Formatter, Result as Formatted, Write};
 use std::rc::Rc;
 
-use crate::linearizability::call::{Answer, Call, Request};
+use crate::linearizability::call::{Call, ObservedReply, Request};
 use crate::linearizability::unknown::{Precondition, UnansweredCalls};
 
 struct Answered {
     client: u64,
     request: Request,
     begun: u64,
-    answer: Answer,
+    answer: ObservedReply,
     ended: u64,
 }
 
@@ -103,21 +103,26 @@ impl Answered {
     fn is_read_only(&self) -> bool {
         matches!(
             self.answer,
-            Answer::Value(_)
-                | Answer::Removed(false)
-                | Answer::Claimed(false)
-                | Answer::Replaced(false)
+            ObservedReply::Value(_)
+                | ObservedReply::Removed(false)
+                | ObservedReply::Claimed(false)
+                | ObservedReply::Replaced(false)
         )
     }
 
     /// Returns the state that the key must be in beforehand to explain this call's reply.
     fn needs(&self) -> Precondition {
         match (self.request, self.answer) {
-            (_, Answer::Value(Some(value))) => Precondition::Number(value),
-            (Request::Add(more), Answer::Sum(sum)) => Precondition::Number(sum.wrapping_sub(more)),
-            (_, Answer::Removed(true) | Answer::Claimed(false) | Answer::Replaced(true)) => {
-                Precondition::Something
+            (_, ObservedReply::Value(Some(value))) => Precondition::Number(value),
+            (Request::Add(more), ObservedReply::Sum(sum)) => {
+                Precondition::Number(sum.wrapping_sub(more))
             }
+            (
+                _,
+                ObservedReply::Removed(true)
+                | ObservedReply::Claimed(false)
+                | ObservedReply::Replaced(true),
+            ) => Precondition::Something,
             _ => Precondition::Nothing,
         }
     }

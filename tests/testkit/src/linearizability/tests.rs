@@ -2,12 +2,12 @@
 
 use fastrand::Rng;
 
-use super::Answer::{Claimed, Done, Removed, Replaced, Sum, Value};
+use super::ObservedReply::{Claimed, Done, Removed, Replaced, Sum, Value};
 use super::Request::{Add, Claim, Expire, Read, Remove, Replace, Set};
-use super::{Answer, Call, Request, check};
+use super::{Call, ObservedReply, Request, check};
 
 /// A call in compact form: the request, its reply if any, and its start and end times.
-type Line = (Request, Option<Answer>, u64, u64);
+type Line = (Request, Option<ObservedReply>, u64, u64);
 
 fn calls(lines: &[Line]) -> Vec<Call<&'static str>> {
     let call = |(client, (request, answer, begun, ended)): (usize, &Line)| Call {
@@ -173,7 +173,7 @@ fn any_request_with_expiry(random: &mut Rng) -> Request {
     }
 }
 
-fn any_answer(random: &mut Rng, request: Request) -> Answer {
+fn any_answer(random: &mut Rng, request: Request) -> ObservedReply {
     match request {
         Read => Value(Some(random.u64(..4)).filter(|value| *value > 0)),
         Set(_) | Expire(_) => Done,

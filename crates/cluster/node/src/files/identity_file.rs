@@ -48,7 +48,7 @@ pub enum MembershipPhase {
     /// The node has started bootstrapping a new cluster but has not finished.
     Founding { cluster: ClusterId, shards: Sharding, factor: ReplicationFactor },
     /// The node is a member of a cluster.
-    Member { cluster: ClusterId, node: NodeId, shards: Sharding, replicas: StoreContent },
+    Member { cluster: ClusterId, node: NodeId, shards: Sharding, replicas: StoreReplicaStatus },
     /// The node was a member whose store became corrupt, and is rejoining as a new node.
     /// `IdentityFile::incarnation` belongs to the new node.
     Replacing {
@@ -60,14 +60,14 @@ pub enum MembershipPhase {
         incarnation: Incarnation,
         /// What the old node's store contained. This is kept in case the replacement is abandoned
         /// and the old node has to continue running.
-        replicas: StoreContent,
+        replicas: StoreReplicaStatus,
     },
 }
 
 /// Whether the store holds replicas.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum StoreContent {
+pub enum StoreReplicaStatus {
     /// The store has never contained a replica.
     Nothing,
     /// The store contains replicas, or has in the past.
@@ -98,7 +98,7 @@ struct SerializedIdentity {
     /// `shards` is the maximum count.
     grows: Option<bool>,
     factor: Option<u8>,
-    holds: Option<StoreContent>,
+    holds: Option<StoreReplicaStatus>,
     former_incarnation: Option<String>,
 }
 
@@ -278,7 +278,10 @@ pub fn reject_cluster_directory(
 /// Returns whether the identity file marks the store as corrupt, which means that the node must be
 /// replaced.
 pub(crate) fn is_corrupt(identity_file: &IdentityFile) -> bool {
-    matches!(identity_file.phase, MembershipPhase::Member { replicas: StoreContent::Corrupt, .. })
+    matches!(
+        identity_file.phase,
+        MembershipPhase::Member { replicas: StoreReplicaStatus::Corrupt, .. }
+    )
 }
 
 #[cfg(test)]
@@ -290,7 +293,7 @@ mod tests {
     use super::*;
 
     fn data_dir() -> DataDir {
-        let data_dir = DataDir::on_disk(Arc::new(SimDisk::new()), "/node");
+        let data_dir = DataDir::with_disk(Arc::new(SimDisk::new()), "/node");
         data_dir.disk().create_directory(data_dir.directory()).unwrap();
         data_dir
     }
@@ -306,15 +309,15 @@ mod tests {
             MembershipPhase::Joining,
             MembershipPhase::Founding { cluster, shards, factor: ReplicationFactor::Five },
             MembershipPhase::Founding { cluster, shards: fixed, factor: ReplicationFactor::Five },
-            member(StoreContent::Nothing),
-            member(StoreContent::Replicas),
-            member(StoreContent::Corrupt),
+            member(StoreReplicaStatus::Nothing),
+            member(StoreReplicaStatus::Replicas),
+            member(StoreReplicaStatus::Corrupt),
             MembershipPhase::Replacing {
                 cluster,
                 shards,
                 former: NodeId(3),
                 incarnation: Incarnation(0xfade),
-                replicas: StoreContent::Replicas,
+                replicas: StoreReplicaStatus::Replicas,
             },
         ]
         .map(|phase| IdentityFile { incarnation, phase })

@@ -17,7 +17,7 @@ const FILE: &str = "cluster.version";
 ///
 /// # Errors
 /// Fails if the release is too old or too new for the directory's cluster.
-pub(crate) fn check_directory(options: &ClusterOptions) -> Result<(), NodeError> {
+pub(crate) fn check_directory_version(options: &ClusterOptions) -> Result<(), NodeError> {
     let required = VersionFile::open(options)?.version();
     let phase = IdentityFile::read(&options.data_dir)?.map(|it| it.phase);
     if let (

@@ -19,7 +19,7 @@ use aryavarth_topology::{
     desired_placement,
 };
 
-use crate::messages::{Heartbeat, LeaderReport, ReplicaDivergence, SearchState};
+use crate::messages::{Heartbeat, LeaderReport, ReplicaDivergence, SearchReadiness};
 use crate::shared_clock::ClockOffset;
 use crate::status::{
     ClusterCondition, ConnectionDiagnosis, HealthProblem, HealthSummary, MissingReplica,
@@ -666,11 +666,13 @@ impl HealthObservations<'_> {
         let has_ready = reachable().any(|(_, heartbeat)| heartbeat.search.is_ready());
         reachable().filter(move |_| has_ready).filter_map(|(node, heartbeat)| {
             let (state, action) = match heartbeat.search {
-                SearchState::Ready => return None,
-                SearchState::Building => {
+                SearchReadiness::Ready => return None,
+                SearchReadiness::Building => {
                     ("building", "wait; its /readyz or `INFO search` shows the progress")
                 }
-                SearchState::Unavailable => ("unavailable", "see its `INFO search` and its log"),
+                SearchReadiness::Unavailable => {
+                    ("unavailable", "see its `INFO search` and its log")
+                }
             };
             let what = format!("{}: search indexes {state}", self.node_display_name(*node));
             Some(HealthProblem { what, action: Some(action.to_owned()) })

@@ -74,7 +74,7 @@ impl LocalHealth {
 
     /// Returns whether this node is unfit to lead and must hand over its shards.
     pub(crate) fn is_ineligible_to_lead(&self) -> bool {
-        self.shared_clock.reading().is_skewed() || self.has_large_packet_loss()
+        self.shared_clock.current_reading().is_skewed() || self.has_large_packet_loss()
     }
 
     pub(crate) fn record_election_win(&self, shard: ShardId) {
@@ -86,7 +86,7 @@ impl LocalHealth {
     /// Returns the shards to hand over to a node whose search indexes are ready. Shards that this
     /// node already led before it started building an index are excluded. All nodes build a new
     /// index concurrently, so the first node to finish would otherwise receive every shard.
-    pub(crate) fn shards_led_while_indexing(&self) -> BTreeSet<ShardId> {
+    pub(crate) fn shards_acquired_while_indexing(&self) -> BTreeSet<ShardId> {
         let mut shards = self.elected_while_building.lock();
         if !shards.is_empty() && self.context.host.search_state().is_ready() {
             shards.clear();
@@ -107,7 +107,7 @@ impl LocalHealth {
         let blocked = groups.iter().filter(|group| group.is_apply_blocked());
         Health {
             leaving: self.lifetime.is_leaving(),
-            clock_wrong: self.shared_clock.reading().is_skewed(),
+            clock_wrong: self.shared_clock.current_reading().is_skewed(),
             loses_large_packets: *self.large_packets.lock() != LargePacketStatus::Arrive,
             disk_full: self.should_report_full_disk(),
             blocked: blocked
@@ -148,7 +148,8 @@ impl LocalHealth {
         /// How long to wait for compaction to free disk space before assuming that it cannot.
         const MAX_COMPACTION_WAIT: Duration = Duration::from_secs(10);
         let store = &self.context.store;
-        let is_full = store.space().is_ok_and(|space| space.fullness >= DiskFullness::Full);
+        let is_full =
+            store.disk_space_stats().is_ok_and(|space| space.fullness >= DiskFullness::Full);
         if !is_full || self.leads_full_group() {
             *self.full_since.lock() = None;
             return false;
@@ -191,7 +192,7 @@ impl LocalHealth {
         if !self.is_disk_full.swap(true, Ordering::Relaxed) {
             tracing::warn!(
                 directory = %store.directory().display(),
-                free = store.space().map_or(0, |space| space.free),
+                free = store.disk_space_stats().map_or(0, |space| space.free),
                 "disk full: replicas on this node have stopped, and will resume when space is \
                  available"
             );

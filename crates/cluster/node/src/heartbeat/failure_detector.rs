@@ -108,7 +108,7 @@ pub(crate) fn refresh_health_summary(knowledge: &ClusterStateCache, meta: &MetaG
     let is_well =
         summary.state == ClusterCondition::Ok && summary.moves == 0 && known.leaderless.is_empty();
     set_health_summary(knowledge, &mut known, summary);
-    known.well_at = known.revision().filter(|_| is_well).map(GroupScan::now);
+    known.well_at = known.revision().filter(|_| is_well).map(GroupScan::new);
 }
 
 /// Stores and publishes the cluster's health summary if it has changed.

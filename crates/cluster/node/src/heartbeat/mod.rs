@@ -84,11 +84,11 @@ pub(crate) fn may_rejoin(topology: &Topology, node: NodeId) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::knowledge::redundancy::tests::{REMOVED, new_leader_report, three_node_state};
+    use crate::knowledge::redundancy::tests::{REMOVED, report_of_new_leader, three_node_state};
 
     fn notice(caught_up: &[u64], keys: u64) -> Option<String> {
         removal_notice(
-            &three_node_state(&new_leader_report(caught_up)),
+            &three_node_state(&report_of_new_leader(caught_up)),
             NodeId(1),
             REMOVED,
             keys > 0,
@@ -105,7 +105,7 @@ mod tests {
 
     #[test]
     fn only_a_voter_of_the_meta_group_ends_a_node_and_only_a_removed_one() {
-        let known = three_node_state(&new_leader_report(&[1, 2, 3]));
+        let known = three_node_state(&report_of_new_leader(&[1, 2, 3]));
         let voter = NodeId(1);
         let member = NodeId(2);
         let newcomer = NodeId(5);

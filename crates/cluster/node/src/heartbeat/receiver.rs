@@ -156,7 +156,7 @@ fn news(
             .collect(),
         places: peer_addresses(service, &known),
         sentinels: service.context.views.sentinels.known_addresses(known.topology.as_deref()),
-        clock: service.shared_clock.reading(),
+        clock: service.shared_clock.current_reading(),
         summary: leads_meta.then(|| known.summary.clone()),
         end,
         ..HeartbeatResponse::default()

@@ -194,7 +194,7 @@ impl HeartbeatSender {
             keys: self.keys_of_clients(survey),
             disk_bytes: stats.log_bytes,
             index_bytes: self.index_bytes(stats),
-            clock: self.service.shared_clock.reading(),
+            clock: self.service.shared_clock.current_reading(),
             synced: self.service.data.synced_sequence().0,
             meta_term: self
                 .service

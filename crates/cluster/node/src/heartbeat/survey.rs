@@ -31,7 +31,7 @@ impl LocalGroupReports {
     pub fn collect(service: &HeartbeatService, topology: Option<&Topology>) -> LocalGroupReports {
         let groups = service.node.groups();
         let led: Vec<_> =
-            groups.iter().filter_map(|group| service.reports.for_group(group)).collect();
+            groups.iter().filter_map(|group| service.reports.report_for_group(group)).collect();
         let stopped =
             groups.iter().filter(|group| group.watch_leadership().borrow().role == Role::Stopped);
         // Count a key that cannot be read as present.

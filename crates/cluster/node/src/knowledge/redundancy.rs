@@ -114,7 +114,7 @@ pub(crate) mod tests {
 
     /// Returns the report that a newly elected leader of a three-voter group would send if only the
     /// voters in `caught_up` had responded.
-    pub(crate) fn new_leader_report(caught_up: &[u64]) -> LeaderReport {
+    pub(crate) fn report_of_new_leader(caught_up: &[u64]) -> LeaderReport {
         let lag = |node: u64| (node, if caught_up.contains(&node) { 0 } else { LAST + 1 });
         LeaderReport {
             voters: [1, 2, 3].into(),
@@ -154,13 +154,13 @@ pub(crate) mod tests {
 
     #[test]
     fn a_copy_works_only_once_it_has_answered_the_current_leader() {
-        assert_eq!(working(&new_leader_report(&[1, 2, 3])), 3);
-        assert_eq!(working(&new_leader_report(&[1, 2])), 2);
+        assert_eq!(working(&report_of_new_leader(&[1, 2, 3])), 3);
+        assert_eq!(working(&report_of_new_leader(&[1, 2])), 2);
     }
 
     #[test]
     fn a_copy_that_is_behind_works_unless_it_is_silent_or_full_or_gets_a_snapshot() {
-        let behind = || LeaderReport { lag: [(3, LAST)].into(), ..new_leader_report(&[1, 2]) };
+        let behind = || LeaderReport { lag: [(3, LAST)].into(), ..report_of_new_leader(&[1, 2]) };
         assert_eq!(working(&behind()), 3);
         assert_eq!(working(&LeaderReport { deferring: [3].into(), ..behind() }), 2);
         assert_eq!(working(&LeaderReport { silence_ms: [(3, 60_000)].into(), ..behind() }), 2);

@@ -25,7 +25,7 @@ use crate::error::NodeError;
 use crate::health::local::LocalHealth;
 use crate::knowledge::ClusterStateCache;
 use crate::leadership::failed_transfers::FailedTransfers;
-use crate::messages::{Health, LeaderReport, PeerRequest, PeerResponse, SearchState};
+use crate::messages::{Health, LeaderReport, PeerRequest, PeerResponse, SearchReadiness};
 use crate::peers::Peers;
 use crate::timeouts::QUICK_REQUEST_TIMEOUT;
 
@@ -135,8 +135,8 @@ pub(crate) fn check_leader_eligibility(
 
 /// Returns the state of a node's search indexes for `shard`. The meta group serves no searches, so
 /// it is always ready.
-fn search_state(shard: ShardId, health: &Health) -> SearchState {
-    if shard == META_GROUP { SearchState::Ready } else { health.search }
+fn search_state(shard: ShardId, health: &Health) -> SearchReadiness {
+    if shard == META_GROUP { SearchReadiness::Ready } else { health.search }
 }
 
 /// Returns the voters that the reconciler must not choose as leader, based on the current leader's
@@ -217,7 +217,7 @@ impl LeaderEligibilityChecker {
         &self,
         group: &Group,
         node: NodeId,
-    ) -> Result<SearchState, IneligibilityReason> {
+    ) -> Result<SearchReadiness, IneligibilityReason> {
         if self.failed_transfers.nodes_in_backoff(Instant::now()).contains(&node) {
             return Err(IneligibilityReason::Avoided);
         }
@@ -277,7 +277,7 @@ impl LeaderEligibilityChecker {
         state.is_ready().then_some(node)
     }
 
-    async fn best_fit(&self, group: &Group, stores: Stores) -> Option<(NodeId, SearchState)> {
+    async fn best_fit(&self, group: &Group, stores: Stores) -> Option<(NodeId, SearchReadiness)> {
         let mut fit = Vec::new();
         for node in by_preference(&group.status()) {
             let corruption =
@@ -379,7 +379,7 @@ mod tests {
             nodes.iter().map(|node| node.0).collect::<Vec<_>>()
         };
         let ready = &Health::default();
-        let building = &Health { search: SearchState::Building, ..Health::default() };
+        let building = &Health { search: SearchReadiness::Building, ..Health::default() };
         let full = &Health { disk_full: true, ..Health::default() };
         assert_eq!(unfit(1, [ready, building, building]), [1, 2]);
         assert_eq!(unfit(1, [building, building, ready]), [1], "the leader stays");

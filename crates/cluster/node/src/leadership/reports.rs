@@ -41,7 +41,7 @@ impl LeaderReports {
     }
 
     /// Returns the report for `group`, or `None` if this node is not its leader.
-    pub(crate) fn for_group(&self, group: &Group) -> Option<LeaderReport> {
+    pub(crate) fn report_for_group(&self, group: &Group) -> Option<LeaderReport> {
         let mut led = led(group, &self.context.store, self.knowledge.timing())?;
         led.usage = self.usages.lock().get(&group.shard()).copied();
         led.avoided = self.nodes_in_backoff().into_iter().map(|node| node.0).collect();
@@ -51,7 +51,7 @@ impl LeaderReports {
     /// Returns the report for `shard`, or an error if this node is not its leader.
     pub(crate) fn for_shard(&self, shard: ShardId) -> Result<LeaderReport, NodeError> {
         let group = self.node.group(shard)?;
-        self.for_group(&group).ok_or(Error::NotLeader { leader: None }.into())
+        self.report_for_group(&group).ok_or(Error::NotLeader { leader: None }.into())
     }
 
     /// Returns the nodes to which this node will not currently transfer leadership.

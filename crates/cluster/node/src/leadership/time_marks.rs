@@ -246,7 +246,7 @@ impl ExpiryTimeMarks {
             return Ok(TakeOver::Later);
         }
         if !self.store.may_have_expiring_keys() {
-            self.store.clock().raise(found);
+            self.store.clock().advance_to_at_least(found);
             local.mark_ready(term);
             return Ok(TakeOver::Done);
         }
@@ -271,7 +271,7 @@ impl ExpiryTimeMarks {
         let all = marks.into_iter().chain([(shard, mark)]);
         let behind: Vec<_> = all.filter(|(_, mark)| *mark < least).collect();
         if behind.is_empty() {
-            self.store.clock().raise(found);
+            self.store.clock().advance_to_at_least(found);
             local.mark_ready(term);
             return Ok(TakeOver::Done);
         }

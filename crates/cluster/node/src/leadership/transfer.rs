@@ -92,7 +92,7 @@ impl LeaderEligibilityWatcher {
             if self.health.is_ineligible_to_lead() {
                 self.transfers.transfer_led_groups().await;
             }
-            let shards = self.health.shards_led_while_indexing();
+            let shards = self.health.shards_acquired_while_indexing();
             if Instant::now() >= paused_until && self.transfers.transfer_to_ready(shards).await {
                 paused_until = Instant::now() + SEARCH_HANDOVER_PAUSE;
             }

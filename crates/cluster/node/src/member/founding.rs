@@ -26,7 +26,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 
 use crate::context::NodeContext;
 use crate::error::NodeError;
-use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreContent};
+use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreReplicaStatus};
 use crate::member::Member;
 use crate::meta_group::stored_topology;
 use crate::reserved;
@@ -54,7 +54,7 @@ impl Member {
             cluster,
             node: FIRST_NODE_ID,
             shards,
-            replicas: StoreContent::Replicas,
+            replicas: StoreReplicaStatus::Replicas,
         };
         let member_file = IdentityFile { phase, ..identity_file };
         let member = Member::assemble(context, member_file, identity, None).await?;

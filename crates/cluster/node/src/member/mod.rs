@@ -36,7 +36,7 @@ use crate::base::BaseComponents;
 use crate::context::NodeContext;
 use crate::corruption::{CorruptionReports, RepairCoordinator};
 use crate::error::NodeError;
-use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreContent};
+use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreReplicaStatus};
 use crate::files::saved_topology;
 use crate::files::version_file::VersionFile;
 use crate::health::disk_speed::SyncLatencyTracker;
@@ -120,12 +120,12 @@ impl Member {
         else {
             return Err(NodeError::NoCluster);
         };
-        if replicas != StoreContent::Nothing && !context.store.is_replicated() {
+        if replicas != StoreReplicaStatus::Nothing && !context.store.is_replicated() {
             let directory = context.options.data_dir.directory().to_owned();
             return Err(NodeError::LostStore { node, directory });
         }
         let identity = Identity { cluster, node, incarnation: identity_file.incarnation };
-        if replicas == StoreContent::Corrupt {
+        if replicas == StoreReplicaStatus::Corrupt {
             context.store.mark_has_unreadable_keys();
         }
         context.shards.slots().set_sharding(shards);

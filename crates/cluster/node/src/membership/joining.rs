@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use crate::StartupMode;
 use crate::data_dir::DataDir;
 use crate::error::NodeError;
-use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreContent};
+use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreReplicaStatus};
 use crate::files::saved_topology;
 use crate::messages::{
     JoinAcceptedResponse, JoinCandidate, PeerRequest, PeerResponse, ReplacedNode, WaitingNode,
@@ -261,7 +261,7 @@ pub(crate) fn write_membership_files(
     let cluster = ClusterId(welcome.cluster);
     let node = NodeId(welcome.node);
     let shards = topology.shards().sharding();
-    let replicas = StoreContent::Nothing;
+    let replicas = StoreReplicaStatus::Nothing;
     let identity_file = IdentityFile {
         incarnation,
         phase: MembershipPhase::Member { cluster, node, shards, replicas },

@@ -222,14 +222,14 @@ pub struct Health {
     /// The activity in which the node is stuck, if it is stalled.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stall: Option<Activity>,
-    #[serde(skip_serializing_if = "SearchState::is_ready")]
-    pub search: SearchState,
+    #[serde(skip_serializing_if = "SearchReadiness::is_ready")]
+    pub search: SearchReadiness,
 }
 
 /// Whether a node is able to serve searches. The variants are ordered from most to least suitable
 /// for a leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum SearchState {
+pub enum SearchReadiness {
     /// All search indexes are ready, or none is defined.
     #[default]
     Ready,
@@ -240,9 +240,9 @@ pub enum SearchState {
     Unavailable,
 }
 
-impl SearchState {
+impl SearchReadiness {
     pub(crate) fn is_ready(&self) -> bool {
-        *self == SearchState::Ready
+        *self == SearchReadiness::Ready
     }
 }
 
@@ -298,8 +298,8 @@ pub struct Heartbeat {
     pub stall: Option<Activity>,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub loses_large_packets: bool,
-    #[serde(skip_serializing_if = "SearchState::is_ready")]
-    pub search: SearchState,
+    #[serde(skip_serializing_if = "SearchReadiness::is_ready")]
+    pub search: SearchReadiness,
     /// The nodes from which the sender has not received a heartbeat in time. The sender asks the
     /// receiver to relay their heartbeats. Only voters of the meta group set this field.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]

@@ -35,7 +35,7 @@ use super::plan::{RecoveryPlan, RecoveryScope, RecoverySource, Survivors};
 use super::survivor::read_surviving_replica;
 use crate::data_dir::DataDir;
 use crate::error::NodeError;
-use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreContent};
+use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreReplicaStatus};
 use crate::files::{saved_topology, unfinished_fork};
 use crate::membership::claims::UNCONFIRMED_MARKER_FILE;
 use crate::messages::recovery::SurvivorReport;
@@ -233,7 +233,7 @@ fn apply_logs(
     loop {
         for (&shard, &(node, source)) in &plan.groups {
             if source == RecoverySource::Replica {
-                forced::apply_all(&directories[&NodeId(node)].groups, ShardId(shard))?;
+                forced::apply_all_log_entries(&directories[&NodeId(node)].groups, ShardId(shard))?;
             }
         }
         let topology = newest_topology(directories)?;
@@ -322,7 +322,7 @@ fn restart_groups(
             lost: topology.next_node_id(),
             effects,
         };
-        restart.write(groups)?;
+        restart.reset_replica(groups)?;
     }
     Ok(())
 }
@@ -345,7 +345,7 @@ impl Directory {
         else {
             return Err(refusal(&format!("{name} has not joined a cluster yet: leave it out")));
         };
-        if replicas == StoreContent::Corrupt {
+        if replicas == StoreReplicaStatus::Corrupt {
             return Err(refusal(&format!("{name} has a corrupt store: leave it out")));
         }
         let options = options.clone().disk(Arc::clone(data_dir.disk())).create(Create::Never);
@@ -387,8 +387,8 @@ impl Directory {
         }
         self.groups.sync()?;
         let replicas = match self.store.is_replicated() {
-            true => StoreContent::Replicas,
-            false => StoreContent::Nothing,
+            true => StoreReplicaStatus::Replicas,
+            false => StoreReplicaStatus::Nothing,
         };
         let phase = MembershipPhase::Member {
             cluster: topology.cluster_id(),

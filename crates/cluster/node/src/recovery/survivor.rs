@@ -157,7 +157,7 @@ fn restart(
     let Some(&lost) = excluded.first().filter(|_| is_current) else {
         return Err(NodeError::Later(format!("{} has changed meanwhile", group_name(shard))));
     };
-    forced::apply_all(&service.data, shard)?;
+    forced::apply_all_log_entries(&service.data, shard)?;
     let mut effects = WriteBatch::new();
     if shard == META_GROUP {
         effects.set(reserved::TOPOLOGY, recovered_topology(service, readmitted)?.encode());
@@ -180,7 +180,7 @@ fn restart(
         lost,
         effects,
     };
-    Ok(restart.write(&service.data)?)
+    Ok(restart.reset_replica(&service.data)?)
 }
 
 /// Returns the newest known topology with the lost nodes excluded. The reconciler records the

@@ -28,7 +28,7 @@ use super::differences;
 use super::digest::{ShardFraction, differing_buckets, differing_keys};
 use super::messages::{RepairRequest, leader_of, retryable_error};
 use super::rewrite::{self, RewriteOutcome, voters};
-use super::sessions::ScanPass;
+use super::sessions::ScanListingScope;
 use super::survey::ReplicaSurvey;
 use crate::error::NodeError;
 use crate::messages::ReplicaDivergence;
@@ -249,7 +249,7 @@ async fn compare_in(
     check(survey)?;
     let mark = RepairRequest::Mark { session: survey.id(), shard: group.shard().0 };
     mark.send::<()>(service, leader_of(group)?).await?;
-    let found = survey.run_pass(ScanPass::DigestOnly).await;
+    let found = survey.run_pass(ScanListingScope::DigestOnly).await;
     check(survey)?;
     if found.windows(2).any(|pair| pair[0].0.applied != pair[1].0.applied) {
         return Err(retryable_error("the mark was proposed twice"));
@@ -259,7 +259,7 @@ async fn compare_in(
     counts.mismatches.fetch_add(u64::from(!differing.is_empty()), Ordering::Relaxed);
     let mut outcome = RewriteOutcome::default();
     for buckets in differing {
-        let found = survey.run_pass(ScanPass::Buckets(buckets)).await;
+        let found = survey.run_pass(ScanListingScope::Buckets(buckets)).await;
         check(survey)?;
         let listings: Vec<WriteBatch> = found.into_iter().map(|(_, listing)| listing).collect();
         let keys = run_blocking("compare keys", move || differing_keys(&listings)).await?;

@@ -19,7 +19,7 @@ use aryavarth_topology::ShardId;
 
 use super::messages::RepairRequest;
 use super::rewrite::voters;
-use super::sessions::{ScanPass, ScanResults};
+use super::sessions::{ScanListingScope, ScanResults};
 use super::survey::ReplicaSurvey;
 use crate::error::NodeError;
 use crate::repair::service::RepairService;
@@ -79,7 +79,7 @@ pub(super) async fn identify_hidden_keys(
         applied,
     })
     .await;
-    let found = survey.run_pass(ScanPass::All).await;
+    let found = survey.run_pass(ScanListingScope::All).await;
     spawn(survey.end());
     // A peer skips shards on which it lags behind this node, so check which shards were actually
     // searched.
@@ -136,7 +136,7 @@ fn identify_with(
         candidates.add_unapplied(store, ShardId(*shard), &clues);
     }
     resolve(diagnoses, |hidden| {
-        let apparent = hidden.apparent();
+        let apparent = hidden.unverified_key();
         // Keep only the candidate keys that are certain to exist in this replica already. If an
         // unapplied log entry is about to set a key, that key may be new, so it is excluded.
         let certain = candidates.matching(hidden, |_, it| it.is_removed_next != Some(false));

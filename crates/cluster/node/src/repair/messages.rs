@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::digest::ShardFraction;
-use super::sessions::{self, ScanPass, SessionId};
+use super::sessions::{self, ScanListingScope, SessionId};
 use super::{differences, rewrite};
 use crate::error::NodeError;
 use crate::host::BoxedFuture;
@@ -56,9 +56,9 @@ pub(super) enum RepairRequest {
         applied: BTreeMap<u16, u64>,
     },
     /// Advances a session's scan of the records. The response says whether the scan is complete.
-    Step(SessionId, ScanPass),
+    Step(SessionId, ScanListingScope),
     /// Asks for the results of a completed scan.
-    Findings(SessionId, ScanPass),
+    Findings(SessionId, ScanListingScope),
     End(SessionId),
     /// Asks the leader to rewrite the attached keys with the records that the voters agree on.
     Rewrite {
@@ -142,7 +142,7 @@ pub(super) fn leader_of(group: &Group) -> Result<NodeId, NodeError> {
 
 /// Fails if the group's disks are full, because repairs must not consume the space reserved for
 /// deletions.
-pub(super) fn check_space(group: &Group) -> Result<(), NodeError> {
+pub(super) fn check_disk_space(group: &Group) -> Result<(), NodeError> {
     if group.has_space_for_growth() { Ok(()) } else { Err(retryable_error("the disks are full")) }
 }
 
@@ -173,7 +173,7 @@ async fn execute(service: &Arc<RepairService>, body: &[u8]) -> Result<Bytes, Nod
         }
         RepairRequest::Mark { session, shard } => {
             let group = group(shard)?;
-            check_space(&group)?;
+            check_disk_space(&group)?;
             group
                 .propose(LogBarrier::from(session).to_write_batch(), ProposalPrecondition::Anything)
                 .await?;

@@ -48,6 +48,9 @@ fn correct(data_dir: &DataDir, options: &Options, corruption: &Error) -> Option<
         differences::persist_divergence(data_dir, node, shard).ok()?;
     }
     bit.correct().ok()?;
-    tracing::error!(place = corruption.place(), "flipped bit corrected; check the disk");
+    tracing::error!(
+        place = corruption.describe_without_advice(),
+        "flipped bit corrected; check the disk"
+    );
     Some(())
 }

@@ -73,12 +73,14 @@ impl QuarantineTask {
             let quarantined = self.quarantine(&corruption).await;
             // Dequeue the region. If it needs another attempt, it is added to the back of the queue
             // below.
-            self.repairs.to_quarantine.lock().retain(|known| known.place() != corruption.place());
+            self.repairs.to_quarantine.lock().retain(|known| {
+                known.describe_without_advice() != corruption.describe_without_advice()
+            });
             self.failures = if quarantined.is_err() { self.failures + 1 } else { 0 };
             match quarantined {
                 Ok(QuarantineOutcome::Yes) => {
                     tracing::warn!(
-                        place = corruption.place(),
+                        place = corruption.describe_without_advice(),
                         "corrupt region quarantined: the next startup will skip it"
                     );
                     continue;

@@ -63,7 +63,7 @@ impl Repairer {
                 self.service.context.store.take_corruption_reports(MAX_PENDING_REPAIRS - known)
             {
                 let place = PendingRepair { error, was_live: false, key: None, missed_since: None };
-                self.places.entry(place.error.place()).or_insert(place);
+                self.places.entry(place.error.describe_without_advice()).or_insert(place);
             }
             if self.places.len() > known {
                 delay = INTERVAL;
@@ -171,7 +171,7 @@ impl Repairer {
             needs_checkpoint.then(|| store.checkpoint()).transpose().map(|_| dead)
         });
         for (place, _) in finished.await?? {
-            self.places.remove(&place.error.place());
+            self.places.remove(&place.error.describe_without_advice());
             if place.was_live {
                 self.service.corruption.repair_counts().repaired.fetch_add(1, Ordering::Relaxed);
                 tracing::warn!("corrupt record repaired from another replica");

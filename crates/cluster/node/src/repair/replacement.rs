@@ -27,7 +27,7 @@ use aryavarth_topology::{Incarnation, NodeId, Topology};
 use crate::StartupMode;
 use crate::data_dir::DataDir;
 use crate::error::NodeError;
-use crate::files::identity_file::{FILE, IdentityFile, MembershipPhase, StoreContent};
+use crate::files::identity_file::{FILE, IdentityFile, MembershipPhase, StoreReplicaStatus};
 use crate::files::{saved_topology, unfinished_fork, version_file};
 use crate::knowledge::redundancy::{find_sole_replica_shard, sole_replica_error_message};
 use crate::membership::claims;
@@ -52,7 +52,7 @@ pub async fn open_or_replace(
     store: Options,
     start: &StartupMode,
 ) -> Result<KvStore, NodeError> {
-    version_file::check_directory(options)?;
+    version_file::check_directory_version(options)?;
     unfinished_fork::check_no_unfinished_fork(&options.data_dir)?;
     claims::await_acceptance(options, start).await?;
     // Use the cluster's clock, so that a wrong clock on this host cannot cause keys to expire.
@@ -72,7 +72,9 @@ pub async fn open_or_replace(
         Err(corruption)
             if (corruption.is_corruption() || corruption.is_unreadable()) && replaces =>
         {
-            if let Err(error) = replace(options, &store, start, &corruption.place()).await {
+            if let Err(error) =
+                replace(options, &store, start, &corruption.describe_without_advice()).await
+            {
                 tracing::error!(%error, "failed to replace the corrupt store");
                 return Err(corruption.into());
             }
@@ -202,7 +204,7 @@ fn awaits_first_replica(data_dir: &DataDir) -> bool {
     let Ok(Some(identity_file)) = IdentityFile::read(data_dir) else { return false };
     match identity_file.phase {
         MembershipPhase::Replacing { .. } => !has_store(data_dir),
-        MembershipPhase::Member { replicas, .. } => replicas == StoreContent::Nothing,
+        MembershipPhase::Member { replicas, .. } => replicas == StoreReplicaStatus::Nothing,
         MembershipPhase::Joining | MembershipPhase::Founding { .. } => false,
     }
 }
@@ -245,7 +247,7 @@ fn put_aside(
         detail: format!("{}: {error}", to.display()),
     };
     put().map_err(failed)?;
-    identity_file.write(&DataDir::on_disk(Arc::clone(disk), &to))?;
+    identity_file.write(&DataDir::with_disk(Arc::clone(disk), &to))?;
     tracing::warn!(
         directory = %to.display(),
         "corrupt store moved aside, with its {FILE}: delete it once you no longer need it"
@@ -273,7 +275,7 @@ mod tests {
 
     #[test]
     fn a_cancelled_replacement_restores_the_old_identity_and_remembers_the_corruption() {
-        let data_dir = DataDir::on_disk(Arc::new(SimDisk::new()), "/node");
+        let data_dir = DataDir::with_disk(Arc::new(SimDisk::new()), "/node");
         data_dir.disk().create_directory(data_dir.directory()).unwrap();
         let shards = ShardCount::new(2).unwrap();
         let mut known =
@@ -288,7 +290,7 @@ mod tests {
                 .unwrap();
         }
         let shards = known.shards().sharding();
-        for replicas in [StoreContent::Replicas, StoreContent::Corrupt] {
+        for replicas in [StoreReplicaStatus::Replicas, StoreReplicaStatus::Corrupt] {
             let phase = MembershipPhase::Member {
                 cluster: ClusterId(7),
                 node: NodeId(1),
@@ -308,13 +310,13 @@ mod tests {
     #[test]
     fn a_store_that_was_moved_aside_does_not_return_after_a_power_failure() {
         let disk = SimDisk::new();
-        let data_dir = DataDir::on_disk(Arc::new(disk.clone()), "/node");
+        let data_dir = DataDir::with_disk(Arc::new(disk.clone()), "/node");
         let options = Options::tiny_for_tests().disk(Arc::new(disk.clone()));
         KvStore::open_with(data_dir.directory(), options).unwrap().close().unwrap();
         let shards = ShardCount::new(2).unwrap();
         let known = Topology::bootstrap(ClusterId(7), shards, ReplicationFactor::Three, node(1));
         let cluster = ClusterId(7);
-        let replicas = StoreContent::Corrupt;
+        let replicas = StoreReplicaStatus::Corrupt;
         let shards = known.shards().sharding();
         let phase = MembershipPhase::Member { cluster, node: NodeId(1), shards, replicas };
         let identity_file = IdentityFile { incarnation: Incarnation(1), phase };
@@ -324,13 +326,13 @@ mod tests {
         assert!(!has_store(&data_dir));
         put_aside(&data_dir, NodeId(1), &identity_file).unwrap();
         let restarted = disk.crashed_image(CrashPlan::LoseUnsynced);
-        assert!(!has_store(&DataDir::on_disk(Arc::new(restarted), "/node")));
+        assert!(!has_store(&DataDir::with_disk(Arc::new(restarted), "/node")));
     }
 
     #[test]
     fn a_replaced_node_awaits_its_first_replica_once_its_store_is_moved_aside() {
         let disk = SimDisk::new();
-        let data_dir = DataDir::on_disk(Arc::new(disk.clone()), "/node");
+        let data_dir = DataDir::with_disk(Arc::new(disk.clone()), "/node");
         let options = Options::tiny_for_tests().disk(Arc::new(disk));
         KvStore::open_with(data_dir.directory(), options).unwrap().close().unwrap();
         let shards = ShardCount::new(2).unwrap();
@@ -338,7 +340,7 @@ mod tests {
             Topology::bootstrap(ClusterId(7), shards, ReplicationFactor::Three, node(1));
         known.apply(&TopologyChange::AddNode(node(2))).unwrap();
         let shards = known.shards().sharding();
-        let member = |id: u64, replicas: StoreContent| IdentityFile {
+        let member = |id: u64, replicas: StoreReplicaStatus| IdentityFile {
             incarnation: Incarnation(id),
             phase: MembershipPhase::Member {
                 cluster: ClusterId(7),
@@ -347,28 +349,28 @@ mod tests {
                 replicas,
             },
         };
-        member(1, StoreContent::Nothing).write(&data_dir).unwrap();
+        member(1, StoreReplicaStatus::Nothing).write(&data_dir).unwrap();
         assert!(!is_being_replaced(&data_dir), "a node that has only joined");
-        let old = member(1, StoreContent::Corrupt);
+        let old = member(1, StoreReplicaStatus::Corrupt);
         mark_for_replacement(&data_dir, old, &known).unwrap();
         assert!(!is_being_replaced(&data_dir));
         put_aside(&data_dir, NodeId(1), &old).unwrap();
         assert!(is_being_replaced(&data_dir));
-        member(3, StoreContent::Nothing).write(&data_dir).unwrap();
+        member(3, StoreReplicaStatus::Nothing).write(&data_dir).unwrap();
         assert!(is_being_replaced(&data_dir));
-        member(3, StoreContent::Replicas).write(&data_dir).unwrap();
+        member(3, StoreReplicaStatus::Replicas).write(&data_dir).unwrap();
         assert!(!is_being_replaced(&data_dir));
     }
 
     #[test]
     fn a_node_that_may_be_alone_looks_for_others() {
-        let data_dir = DataDir::on_disk(Arc::new(SimDisk::new()), "/node");
+        let data_dir = DataDir::with_disk(Arc::new(SimDisk::new()), "/node");
         data_dir.disk().create_directory(data_dir.directory()).unwrap();
         let shards = ShardCount::new(2).unwrap();
         let mut known =
             Topology::bootstrap(ClusterId(7), shards, ReplicationFactor::Three, node(1));
         let cluster = ClusterId(7);
-        let replicas = StoreContent::Corrupt;
+        let replicas = StoreReplicaStatus::Corrupt;
         let shards = known.shards().sharding();
         let phase = MembershipPhase::Member { cluster, node: NodeId(1), shards, replicas };
         let identity_file = IdentityFile { incarnation: Incarnation(1), phase };

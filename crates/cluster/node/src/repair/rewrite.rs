@@ -22,7 +22,9 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
-use super::messages::{RepairRequest, check_space, encode_response, leader_of, retryable_error};
+use super::messages::{
+    RepairRequest, check_disk_space, encode_response, leader_of, retryable_error,
+};
 use super::verdict::{RecordVote, RepairVerdict, decide_repair_verdict};
 use crate::error::NodeError;
 use crate::repair::service::RepairService;
@@ -133,7 +135,7 @@ pub(super) async fn coordinate_rewrite(
     keys: WriteBatch,
 ) -> Result<Bytes, NodeError> {
     let shard = group.shard();
-    check_space(group)?;
+    check_disk_space(group)?;
     // Run only one repair at a time for each shard. All replicas of the shard may request repairs
     // concurrently, but a Raft group supports only one key watch at a time.
     let turn = Arc::clone(service.turns.lock().entry(shard).or_default());

@@ -34,7 +34,7 @@ use tokio::time::Instant;
 use crate::context::NodeContext;
 use crate::data_dir::DataDir;
 use crate::error::NodeError;
-use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreContent};
+use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreReplicaStatus};
 use crate::files::saved_topology;
 use crate::knowledge::ClusterStateCache;
 use crate::knowledge::redundancy::find_sole_replica_shard;
@@ -230,7 +230,7 @@ pub(crate) async fn check_rollback_at_startup(
     let Some(known) = saved_topology::read(&options.data_dir) else { return Ok(()) };
     // Skip the rollback check if the store has no replicas. The loss of the whole store is detected
     // elsewhere.
-    if replicas == StoreContent::Nothing || !store.is_replicated() {
+    if replicas == StoreReplicaStatus::Nothing || !store.is_replicated() {
         return Ok(());
     }
     let end = log_end_sequence(store)?.0;
@@ -489,7 +489,7 @@ mod tests {
 
     #[test]
     fn positions_of_restarted_processes_are_saved_and_older_files_are_read() {
-        let data_dir = DataDir::on_disk(Arc::new(SimDisk::new()), "/node");
+        let data_dir = DataDir::with_disk(Arc::new(SimDisk::new()), "/node");
         data_dir.disk().create_directory(data_dir.directory()).unwrap();
         let old = br#"{"cluster":5,"nodes":{"3":{"run":7,"synced":100,"before":40}}}"#;
         data_dir.replace(FILE, old).unwrap();
@@ -516,7 +516,7 @@ mod tests {
 
     #[test]
     fn positions_of_running_processes_survive_a_restart_of_this_node() {
-        let data_dir = DataDir::on_disk(Arc::new(SimDisk::new()), "/node");
+        let data_dir = DataDir::with_disk(Arc::new(SimDisk::new()), "/node");
         data_dir.disk().create_directory(data_dir.directory()).unwrap();
         let mut log_positions = LogPositions::read(&data_dir, ClusterId(5));
         log_positions.record_synced(NODE, 6, 40);

@@ -30,7 +30,7 @@ struct Round {
 
 impl Round {
     fn begin(scrub: Scrub) -> Round {
-        Round { total: scrub.left(), scrub, begun: Instant::now() }
+        Round { total: scrub.remaining_bytes(), scrub, begun: Instant::now() }
     }
 }
 
@@ -85,7 +85,7 @@ impl Scrubber {
         };
         let passed = now.begun.elapsed().as_secs_f64() / period.as_secs_f64();
         let due = (now.total as f64 * passed.min(1.0)) as u64;
-        while now.total - now.scrub.left() < due && !self.lifetime.is_stopping() {
+        while now.total - now.scrub.remaining_bytes() < due && !self.lifetime.is_stopping() {
             now.scrub = self.scrub_step(now.scrub).await?;
             tokio::time::sleep(MIN_INTERVAL).await;
         }
@@ -98,7 +98,7 @@ impl Scrubber {
     /// Reads all records as fast as possible.
     async fn scrub_all(&self) -> Result<(), NodeError> {
         let mut scrub = self.context.store.begin_scrub()?;
-        while scrub.left() > 0 && !self.lifetime.is_stopping() {
+        while scrub.remaining_bytes() > 0 && !self.lifetime.is_stopping() {
             scrub = self.scrub_step(scrub).await?;
             tokio::time::sleep(MIN_INTERVAL).await;
         }
@@ -107,7 +107,7 @@ impl Scrubber {
 
     async fn scrub_step(&self, mut scrub: Scrub) -> Result<Scrub, NodeError> {
         let store = self.context.store.clone();
-        let before = scrub.left();
+        let before = scrub.remaining_bytes();
         let step = run_blocking("look for corruption", move || {
             let mut found = Vec::new();
             let again = scrub.clone();
@@ -122,7 +122,7 @@ impl Scrubber {
             (scrub, walked, found)
         });
         let (scrub, walked, found) = step.await?;
-        self.repairs.counts.scrubbed.fetch_add(before - scrub.left(), Ordering::Relaxed);
+        self.repairs.counts.scrubbed.fetch_add(before - scrub.remaining_bytes(), Ordering::Relaxed);
         found.into_iter().for_each(|place| self.handle_corruption(place));
         if let Err(error) = walked {
             tracing::error!(%error, "part of the log is unreadable");
@@ -144,13 +144,16 @@ impl Scrubber {
             CorruptContent::SegmentHeader => {
                 self.repairs.counts.found.fetch_add(1, Ordering::Relaxed);
                 self.repairs.counts.repaired.fetch_add(1, Ordering::Relaxed);
-                tracing::error!(error = place.error.place(), "corrupt segment header repaired");
+                tracing::error!(
+                    error = place.error.describe_without_advice(),
+                    "corrupt segment header repaired"
+                );
             }
             CorruptContent::Unused => {
                 if self.corruption.schedule_quarantine(&place.error) {
                     self.repairs.counts.found.fetch_add(1, Ordering::Relaxed);
                     tracing::error!(
-                        error = place.error.place(),
+                        error = place.error.describe_without_advice(),
                         "found a corrupt region that holds no live record"
                     );
                 }

@@ -54,7 +54,7 @@ impl From<SessionId> for LogBarrier {
 /// Specifies which records a scan lists individually. The scan returns the keys and hashes of those
 /// records in addition to the digest.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum ScanPass {
+pub(super) enum ScanListingScope {
     DigestOnly,
     Buckets(BTreeSet<u16>),
     All,
@@ -82,7 +82,7 @@ struct Session {
 }
 
 struct RunningScan {
-    pass: ScanPass,
+    pass: ScanListingScope,
     scan: SnapshotScan,
     status: ScanStatus,
     digest: ReplicaDigest,
@@ -111,14 +111,22 @@ impl RepairSessions {
         Ok(session.ok_or_else(|| retryable_error("the session has ended"))?.lock_owned().await)
     }
 
-    pub(super) async fn step(&self, id: SessionId, pass: ScanPass) -> Result<Bytes, NodeError> {
+    pub(super) async fn step(
+        &self,
+        id: SessionId,
+        pass: ScanListingScope,
+    ) -> Result<Bytes, NodeError> {
         let mut session = self.lock(id).await?;
         let step = move || session.as_mut().map_err(|error| error.clone())?.step(pass);
         let status = run_blocking("read records for a comparison", step).await??;
         Ok(encode_response(&(status == ScanStatus::Complete), &WriteBatch::new()))
     }
 
-    pub(super) async fn findings(&self, id: SessionId, pass: ScanPass) -> Result<Bytes, NodeError> {
+    pub(super) async fn findings(
+        &self,
+        id: SessionId,
+        pass: ScanListingScope,
+    ) -> Result<Bytes, NodeError> {
         let session = self.lock(id).await?;
         let encode = move || session.as_ref().map_err(NodeError::clone)?.findings(&pass);
         run_blocking("encode a digest", encode).await?
@@ -258,7 +266,7 @@ impl Session {
 
     /// Scans the next batch of records for `pass`. After an error, the next call restarts the pass
     /// from the beginning.
-    fn step(&mut self, pass: ScanPass) -> Result<ScanStatus, NodeError> {
+    fn step(&mut self, pass: ScanListingScope) -> Result<ScanStatus, NodeError> {
         let running = self.running.take().filter(|running| running.pass == pass);
         let mut running = running.unwrap_or_else(|| RunningScan {
             pass,
@@ -273,9 +281,9 @@ impl Session {
         let (records, status) = running.scan.step(STEP, |entry| {
             let record = self.includes(&entry).then(|| RecordHash::from_entry(&entry))?;
             let is_listed = match &running.pass {
-                ScanPass::DigestOnly => false,
-                ScanPass::Buckets(buckets) => buckets.contains(&record.bucket),
-                ScanPass::All => true,
+                ScanListingScope::DigestOnly => false,
+                ScanListingScope::Buckets(buckets) => buckets.contains(&record.bucket),
+                ScanListingScope::All => true,
             };
             Some((record, is_listed.then(|| (entry.keyspace, entry.key.to_vec()))))
         })?;
@@ -285,7 +293,7 @@ impl Session {
                 running.listing.in_keyspace(keyspace).set(key, record.hash.to_le_bytes());
             }
         }
-        if running.pass == ScanPass::All && running.listing.bytes() > MAX_LISTING {
+        if running.pass == ScanListingScope::All && running.listing.bytes() > MAX_LISTING {
             // Discard an oversized listing rather than truncating it, because an incomplete list
             // could lead to choosing the wrong key.
             self.applied.clear();
@@ -295,7 +303,7 @@ impl Session {
         Ok(status)
     }
 
-    fn findings(&self, pass: &ScanPass) -> Result<Bytes, NodeError> {
+    fn findings(&self, pass: &ScanListingScope) -> Result<Bytes, NodeError> {
         let running = self
             .running
             .as_ref()

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::messages::RepairRequest;
-use super::sessions::{ScanPass, ScanResults, SessionId};
+use super::sessions::{ScanListingScope, ScanResults, SessionId};
 use crate::repair::service::RepairService;
 
 /// Upper limit on the pause after each scan step. Below this limit, the pause is as long as the
@@ -52,7 +52,10 @@ impl ReplicaSurvey {
         &self.answering
     }
 
-    pub(super) async fn run_pass(&mut self, pass: ScanPass) -> Vec<(ScanResults, WriteBatch)> {
+    pub(super) async fn run_pass(
+        &mut self,
+        pass: ScanListingScope,
+    ) -> Vec<(ScanResults, WriteBatch)> {
         let step = RepairRequest::Step(self.id, pass.clone());
         while !self.service.lifetime.is_stopping() {
             let begun = Instant::now();

@@ -53,7 +53,7 @@ impl RetentionBudget {
         let memory = store.entry_memory_by_shard();
         // Use at most half of the free space, because writes continue while compaction reclaims the
         // retained entries.
-        let spare = store.space().map_or(u64::MAX, |space| space.free / 2);
+        let spare = store.disk_space_stats().map_or(u64::MAX, |space| space.free / 2);
         // Exclude the meta group from the shard count, because it holds almost no data.
         let shards = memory.len().saturating_sub(1).max(1) as u64;
         RetentionBudget {

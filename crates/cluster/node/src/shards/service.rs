@@ -11,7 +11,7 @@ use crate::base::BaseComponents;
 use crate::context::NodeContext;
 use crate::corruption::CorruptionReports;
 use crate::error::NodeError;
-use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreContent};
+use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreReplicaStatus};
 use crate::health::local::LocalHealth;
 use crate::knowledge::ClusterStateCache;
 use crate::leadership::takeover::LeaderWatcher;
@@ -87,13 +87,21 @@ impl ReplicaService {
     /// is durable.
     pub(crate) fn mark_store_has_replicas(&self) -> Result<(), NodeError> {
         let mut identity_file = self.identity_file.lock();
-        let MembershipPhase::Member { replicas: StoreContent::Nothing, cluster, node, shards } =
-            identity_file.phase
+        let MembershipPhase::Member {
+            replicas: StoreReplicaStatus::Nothing,
+            cluster,
+            node,
+            shards,
+        } = identity_file.phase
         else {
             return Ok(());
         };
-        let phase =
-            MembershipPhase::Member { cluster, node, shards, replicas: StoreContent::Replicas };
+        let phase = MembershipPhase::Member {
+            cluster,
+            node,
+            shards,
+            replicas: StoreReplicaStatus::Replicas,
+        };
         let noted = IdentityFile { phase, ..*identity_file };
         noted.write(&self.context.options.data_dir)?;
         *identity_file = noted;

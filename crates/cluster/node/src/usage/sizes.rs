@@ -125,7 +125,7 @@ impl Sample {
     /// apart, because adjacent records tend to be in the same hash slot.
     fn read_ordered(&mut self, keyspace: &Keyspace) {
         let rank = ((self.visited as f64 * STRIDE).fract() * self.len as f64) as u64;
-        let record = keyspace.in_order(|view| view.entry_at(rank, weigh));
+        let record = keyspace.with_ordered_view(|view| view.entry_at(rank, weigh));
         self.add(record.ok().flatten().flatten());
         self.visited += 1;
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{EntryId, EntryIndex};
-use aryavarth_testkit::linearizability::{Answer, Request};
+use aryavarth_testkit::linearizability::{ObservedReply, Request};
 use aryavarth_topology::NodeId;
 
 use crate::log::index_after;
@@ -34,7 +34,7 @@ pub struct Command {
     pub request: Request,
 }
 
-pub type Entry = crate::Entry<Command>;
+pub type Entry = crate::RaftLogEntry<Command>;
 pub type Raft = crate::Raft<Command>;
 pub type Write = crate::Write<Command>;
 
@@ -48,7 +48,7 @@ pub struct AppliedState {
 
 impl AppliedState {
     /// Applies the next entry. For a client operation, returns its call index and reply.
-    pub fn apply(&mut self, entry: &Entry) -> Option<(usize, Answer)> {
+    pub fn apply(&mut self, entry: &Entry) -> Option<(usize, ObservedReply)> {
         self.last = Some(entry.id);
         match &entry.payload {
             Payload::NoOp => {}

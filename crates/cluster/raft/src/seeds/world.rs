@@ -530,7 +530,7 @@ impl RaftSimulation {
             }
             2 | 3 if leader.has_lease(self.now) => {
                 self.calls[call].end =
-                    Some((check::Answer::Value(leader.applied.values[key]), self.now));
+                    Some((check::ObservedReply::Value(leader.applied.values[key]), self.now));
             }
             4 | 5 => {
                 let Some(Some(read)) = self.step(node, Raft::begin_read)? else { return Ok(()) };
@@ -556,7 +556,7 @@ impl RaftSimulation {
             let applied = &self.nodes[pending.node].applied;
             let call = &mut self.calls[pending.call];
             if index_after(applied.last) > pending.index {
-                call.end = Some((check::Answer::Value(applied.values[call.key]), self.now));
+                call.end = Some((check::ObservedReply::Value(applied.values[call.key]), self.now));
             }
             call.end.is_none() && self.now < call.begun + 200
         });

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 
-use aryavarth::{LogResetWrites, WriteBatch};
+use aryavarth::{ChangesOnLogReset, WriteBatch};
 use aryavarth_raft::{Membership, Vote};
 
 use super::{EngineStore, SCAN_STEP_BYTES};
@@ -86,17 +86,17 @@ pub fn voter_sets(store: &EngineStore, shard: ShardId) -> Result<Vec<BTreeSet<No
 ///
 /// # Errors
 /// Fails if the log cannot be read.
-pub fn apply_all(data: &EngineStore, shard: ShardId) -> Result<()> {
+pub fn apply_all_log_entries(data: &EngineStore, shard: ShardId) -> Result<()> {
     let Some(last) = last_entry(data, shard)? else { return Ok(()) };
     Ok(data.log(shard)?.apply(last.index)?)
 }
 
 impl ForcedRestart {
-    /// Durably resets the replica's log and membership. Call [`apply_all`] first.
+    /// Durably resets the replica's log and membership. Call [`apply_all_log_entries`] first.
     ///
     /// # Errors
     /// Fails if the store is not accepting writes.
-    pub fn write(self, store: &EngineStore) -> Result<()> {
+    pub fn reset_replica(self, store: &EngineStore) -> Result<()> {
         let ForcedRestart { shard, base, member, later, heirs, lost, mut effects } = self;
         let config = config_of(std::slice::from_ref(&member))?;
         let log = store.replica(shard)?;
@@ -126,7 +126,7 @@ impl ForcedRestart {
                 effects.set(split::split_key(heir), split::encode(&behind));
             }
         }
-        let writes = LogResetWrites { effects, left_behind: &missed - &heirs };
+        let writes = ChangesOnLogReset { effects, left_behind: &missed - &heirs };
         // Hold the lock so that a concurrent key removal sees either both the orphaned keys and the
         // new splits, or neither.
         let locked = store.splits.as_ref().map(|splits| (splits, splits.notified.lock()));

@@ -79,7 +79,7 @@ impl EntryLog for EngineLog {
     }
 
     fn check(&self, effects: &WriteBatch) -> Result<()> {
-        self.log.check(effects)
+        self.log.check_keys_readable(effects)
     }
 
     fn check_room(&self, effects: &WriteBatch) -> Result<()> {

@@ -279,7 +279,7 @@ impl EngineStore {
         let first = if planted::is_split_copy_bug_enabled() { shard } else { first };
         let scan = self.store.begin_shard_scan(first..=shard, older_than)?;
         Ok(match sections {
-            Some(sections) => scan.within(sections),
+            Some(sections) => scan.restrict_to_sections(sections),
             None => scan,
         })
     }

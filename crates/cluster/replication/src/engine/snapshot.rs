@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use aryavarth::{
-    EntryRef, Error, LogResetWrites, PriorReplicaState, ReplicatedLog, Result, ScanStatus,
+    ChangesOnLogReset, EntryRef, Error, PriorReplicaState, ReplicatedLog, Result, ScanStatus,
     ShardScan, WriteBatch, WriteEffect,
 };
 
@@ -208,7 +208,7 @@ impl SnapshotInstaller for Install {
     fn finish(self: Box<Self>, base: EntryId, config: &[u8]) -> Result<()> {
         let shard = self.shard;
         let split_off = split::decode(&self.progress.splits);
-        let mut writes = LogResetWrites::default();
+        let mut writes = ChangesOnLogReset::default();
         if !split_off.is_empty() {
             writes.effects.set(split::split_key(shard), &self.progress.splits);
         }

@@ -224,7 +224,7 @@ fn a_forced_replica_keeps_its_last_entries_and_makes_up_for_missed_splits() {
         log.append(&[NewEntry { id: EntryId::new(1, index), payload }]).unwrap();
     }
     log.apply(EntryIndex(3)).unwrap();
-    forced::apply_all(&data, SHARD).unwrap();
+    forced::apply_all_log_entries(&data, SHARD).unwrap();
     let restart = forced::ForcedRestart {
         shard: SHARD,
         base: EntryId::new(4, 20),
@@ -234,7 +234,7 @@ fn a_forced_replica_keeps_its_last_entries_and_makes_up_for_missed_splits() {
         lost,
         effects: WriteBatch::new(),
     };
-    restart.write(&data).unwrap();
+    restart.reset_replica(&data).unwrap();
     data.shards_pending_cleanup().into_iter().for_each(|shard| data.clear_shard(shard).unwrap());
     let of_clients: Vec<_> = keys(&store).into_iter().filter(|key| key.len() == 2).collect();
     assert_eq!(of_clients, ["1a", "1b", "5a"]);

@@ -118,7 +118,7 @@ impl DiskSpaceAdmission {
             return Some(reservation);
         }
         let needed = total + SEGMENT_OVERHEAD;
-        if needed <= store.room().now(SpaceClaim::Remove) {
+        if needed <= store.room().available_now(SpaceClaim::Remove) {
             *self.deferrals.lock() = None;
             return Some(reservation);
         }

@@ -155,7 +155,7 @@ impl ApplyGate {
         let records = Arc::clone(&self.records).write_owned().await;
         let applying = Arc::clone(&self.applying).lock_owned().await;
         assert!(
-            self.snapshot_count().is_some(),
+            self.received_snapshot_count().is_some(),
             "no entry is applied while a snapshot is received"
         );
         if self.is_sealed() {
@@ -166,7 +166,7 @@ impl ApplyGate {
 
     fn block(&self, error: &Error) {
         if !self.blocked.swap(true, Ordering::AcqRel) {
-            let place = error.place();
+            let place = error.describe_without_advice();
             tracing::error!(
                 place,
                 "log corrupt: a committed entry cannot be applied; this node steps down"
@@ -255,7 +255,7 @@ impl ApplyGate {
     }
 
     /// Returns the number of snapshots received so far, or `None` while one is being received.
-    pub fn snapshot_count(&self) -> Option<u64> {
+    pub fn received_snapshot_count(&self) -> Option<u64> {
         let turns = self.turns.load(Ordering::Acquire);
         turns.is_multiple_of(2).then_some(turns / 2)
     }
@@ -498,10 +498,10 @@ mod tests {
         assert!(tokio::time::timeout(SHORT, &mut outdated).await.is_err());
         assert!(gate.begin_snapshot(Term(3), EntryIndex(2)).await.is_err());
         tokio::time::timeout(10 * SHORT, &mut outdated).await.unwrap();
-        assert_eq!(gate.snapshot_count(), None);
+        assert_eq!(gate.received_snapshot_count(), None);
         drop(outdated);
         drop(permit);
-        assert_eq!(gate.snapshot_count(), Some(1));
+        assert_eq!(gate.received_snapshot_count(), Some(1));
     }
 
     /// Without sealing, the shard's old and new groups could apply the same entries concurrently,

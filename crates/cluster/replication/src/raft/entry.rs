@@ -9,7 +9,7 @@ use aryavarth_raft::Payload;
 use crate::entry_log::{LoggedEntry, LoggedPayload};
 use crate::raft::membership::{self, MalformedMembership};
 
-pub(crate) type Entry = aryavarth_raft::Entry<Arc<WriteBatch>>;
+pub(crate) type Entry = aryavarth_raft::RaftLogEntry<Arc<WriteBatch>>;
 pub(crate) type Outgoing = aryavarth_raft::OutgoingRequest<Arc<WriteBatch>>;
 pub(crate) type Raft = aryavarth_raft::Raft<Arc<WriteBatch>>;
 pub(crate) type Request = aryavarth_raft::Request<Arc<WriteBatch>>;

@@ -24,7 +24,7 @@ pub(crate) fn rejection_for_request(
     request: &Request,
 ) -> Option<Response> {
     let RequestBody::Vote { last, .. } = request.body else {
-        return rejection_for_term(pledge, request.term);
+        return rejection_for_stale_term(pledge, request.term);
     };
     let given = vote::decode(&pledge.vote).unwrap_or_default();
     if !given.can_vote_for(request.term, request.from) {
@@ -35,7 +35,10 @@ pub(crate) fn rejection_for_request(
 
 /// Rejects a leader of `term` if this node's previous replica of the shard had seen a later term.
 /// Without this check, a stale leader could form a quorum under an outdated configuration.
-pub(crate) fn rejection_for_term(prior_state: &PriorReplicaState, term: Term) -> Option<Response> {
+pub(crate) fn rejection_for_stale_term(
+    prior_state: &PriorReplicaState,
+    term: Term,
+) -> Option<Response> {
     let given = vote::decode(&prior_state.vote)?;
     (term < given.term).then_some(Response::Outdated(given.term))
 }
@@ -90,7 +93,7 @@ mod tests {
             rejection_for_request(&PriorReplicaState::default(), &request(1, 2, None)),
             None
         );
-        assert_eq!(rejection_for_term(&pledge, Term(4)), Some(Response::Outdated(Term(5))));
-        assert_eq!(rejection_for_term(&pledge, Term(5)), None);
+        assert_eq!(rejection_for_stale_term(&pledge, Term(4)), Some(Response::Outdated(Term(5))));
+        assert_eq!(rejection_for_stale_term(&pledge, Term(5)), None);
     }
 }

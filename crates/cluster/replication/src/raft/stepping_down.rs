@@ -75,7 +75,7 @@ impl StallCheck {
     pub fn run(&self) -> Vec<ShardId> {
         self.ticks.advance();
         self.syncer.ping();
-        self.watchdog.check();
+        self.watchdog.check_for_stall();
         if self.watchdog.current_stall().is_none() {
             return Vec::new();
         }

@@ -204,7 +204,10 @@ async fn install_snapshot(
     Incoming { install, permit: _permit, .. }: Incoming,
 ) -> Result<Response, Error> {
     let _installing = replica.gate.lock_for_install().await?;
-    assert!(replica.gate.snapshot_count().is_none(), "the gate is closed until the log is reset");
+    assert!(
+        replica.gate.received_snapshot_count().is_none(),
+        "the gate is closed until the log is reset"
+    );
     let (begun, written) = replica.step(|state| {
         let begun = state.raft.begin_snapshot_install(leader, term, base);
         (begun, state.raft.write_count())

@@ -60,7 +60,7 @@ impl PeerService {
             config: sent.config.to_vec(),
             members: membership::decode(&sent.config).map_err(invalid_snapshot_status)?,
         };
-        if let Some(refusal) = pledge::rejection_for_term(&replica.pledge, head.term) {
+        if let Some(refusal) = pledge::rejection_for_stale_term(&replica.pledge, head.term) {
             return Ok(reply(refusal));
         }
         let accepted =

@@ -163,7 +163,7 @@ impl OutgoingSnapshot {
                 id: runtime::random(),
             },
             base,
-            snapshots: replica.gate.snapshot_count(),
+            snapshots: replica.gate.received_snapshot_count(),
             reader: Some(reader::start(replica, split_off)?),
             position: SnapshotPosition::default(),
             is_broken: false,
@@ -180,7 +180,7 @@ impl OutgoingSnapshot {
     /// entries changed the membership.
     fn can_resume(&self, replica: &Replica) -> bool {
         let state = replica.log.state();
-        replica.gate.snapshot_count() == self.snapshots
+        replica.gate.received_snapshot_count() == self.snapshots
             && state.purged.is_none_or(|purged| purged.index <= self.base.index)
             && state.config.is_some_and(|(id, _)| id.index <= self.base.index)
     }

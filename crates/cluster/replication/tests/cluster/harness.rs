@@ -148,7 +148,7 @@ impl Drop for Process {
 /// uses.
 pub fn config(node_number: u8, port: u16) -> NodeConfig {
     // Install the panic hook here, because every test calls this function for each of its nodes.
-    aryavarth_testkit::exit_on_panic_if(|| tokio::task::try_id().is_some());
+    aryavarth_testkit::exit_on_panic_in_server_code(|| tokio::task::try_id().is_some());
     NodeConfig {
         identity: Identity {
             cluster: ClusterId(0xC1),

@@ -21,14 +21,14 @@ use std::time::{Duration, Instant};
 
 use aryavarth_topology::{NodeState, Result, Topology, desired_placement, next_step};
 
-use model::{ConvergenceStats, CopyParameters, LIMITS, Model};
+use model::{ConvergenceStats, LIMITS, Model, ShardCopyParameters};
 
 const FACTOR: u8 = 3;
 /// The cluster sizes to measure, as `(nodes, shards)`.
 const SIZES: [(u64, u16); 5] = [(3, 16), (9, 64), (30, 256), (100, 1024), (1000, 1024)];
 /// Models 10 TB of user data spread over 1024 shards, copied at 100 MB/s per node.
-const COPYING: CopyParameters =
-    CopyParameters { shard_bytes: 10_000_000_000, node_rate: 100_000_000 };
+const COPYING: ShardCopyParameters =
+    ShardCopyParameters { shard_bytes: 10_000_000_000, node_rate: 100_000_000 };
 
 fn main() -> Result<()> {
     print_steady_state_table()?;

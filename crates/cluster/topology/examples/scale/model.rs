@@ -33,7 +33,7 @@ const META_COPY: Duration = Duration::from_millis(200);
 
 /// The shard size and bandwidth that determine how long a copy takes.
 #[derive(Clone, Copy, Debug)]
-pub struct CopyParameters {
+pub struct ShardCopyParameters {
     pub shard_bytes: u64,
     /// Bytes per second that a node can send or receive.
     pub node_rate: u64,
@@ -61,7 +61,7 @@ pub struct ConvergenceStats {
 pub struct Model {
     topology: Topology,
     observed: ObservedCluster,
-    copying: CopyParameters,
+    copying: ShardCopyParameters,
     now: Duration,
     /// The simulated time at which each in-flight copy completes.
     arrivals: BTreeMap<(ShardId, NodeId), Duration>,
@@ -85,7 +85,7 @@ impl Model {
         nodes: u64,
         shards: u16,
         factor: u8,
-        copying: CopyParameters,
+        copying: ShardCopyParameters,
     ) -> Result<Model> {
         let shards = ShardCount::new(shards)?;
         let factor = ReplicationFactor::new(factor)?;

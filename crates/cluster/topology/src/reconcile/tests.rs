@@ -2,7 +2,7 @@
 //! other steps.
 
 use aryavarth_testkit::quick_or_full;
-use proptest::prelude::{any, proptest};
+use proptest::prelude::{ProptestConfig, any, proptest};
 
 use super::*;
 use crate::node::Incarnation;

@@ -103,7 +103,7 @@ impl MergeBatch {
     ) -> Result<bool> {
         let file = source.file();
         let mut read = |start: u64, end: u64| {
-            let length = end.min(source.end()).saturating_sub(start);
+            let length = end.min(source.end_offset()).saturating_sub(start);
             // Charge each uncached read a minimum cost, however short it is. The I/O budget then
             // also limits the number of disk operations, which leaves most of the disk's IOPS to
             // clients.
@@ -120,7 +120,7 @@ impl MergeBatch {
             let at = (location.offset() - start) as usize;
             let Some(Ok(header)) = window.get(at..).map(Header::decode) else { continue };
             let end = offset + header.record_length();
-            if header.record_length() > request || end > source.end() {
+            if header.record_length() > request || end > source.end_offset() {
                 continue;
             }
             if end > start + window.len() as u64 {
@@ -129,7 +129,7 @@ impl MergeBatch {
             let bytes = &window[at..(end - start) as usize];
             // The values of ordered keyspaces are never compressed.
             let is_plain = header.kind().has_value() && !header.is_compressed();
-            if !is_plain || header.check(bytes, source.salt, offset).is_err() {
+            if !is_plain || header.verify_record(bytes, source.salt, offset).is_err() {
                 continue;
             }
             let Some(free) = self.memory.get_mut(self.length..self.length + bytes.len()) else {
@@ -151,6 +151,6 @@ impl MergeBatch {
     /// skipped.
     pub(super) fn record(&self, index: usize) -> Option<Record<'_>> {
         let bytes = &self.memory[self.starts[index]? as usize..];
-        Some(Header::decode(bytes).expect("it was checked").view(bytes).into_raw_record())
+        Some(Header::decode(bytes).expect("it was checked").view_record(bytes).into_raw_record())
     }
 }

@@ -64,7 +64,7 @@ impl MergeJob {
         throttle: &mut Throttle<'_>,
     ) -> Result<ControlFlow<(), u64>> {
         // Compaction may have removed some of the source segments since the last step.
-        let sources = self.sources.iter().filter_map(|id| compactor.segments.by_id(*id));
+        let sources = self.sources.iter().filter_map(|id| compactor.segments.get_by_id(*id));
         let sources: Vec<_> =
             sources.filter(|segment| may_defragment(compactor, segment)).collect();
         let keyspaces = compactor.contents.keyspaces.all();
@@ -136,7 +136,7 @@ impl MergeJob {
             if rank >= view.len() {
                 return (locations, None);
             }
-            for location in view.cursor(rank).take(ENTRIES_PER_PIN) {
+            for location in view.cursor_at_rank(rank).take(ENTRIES_PER_PIN) {
                 rank += 1;
                 if is_source.get(usize::from(location.slot().0)) == Some(&true) {
                     locations.push(location);

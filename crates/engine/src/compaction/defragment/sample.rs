@@ -76,7 +76,7 @@ impl ScanCostSample {
         for (tree, keys) in trees {
             while rank < keys {
                 locations.clear();
-                locations.extend(tree.view(&pin()).cursor(rank).take(length as usize));
+                locations.extend(tree.view(&pin()).cursor_at_rank(rank).take(length as usize));
                 sampled += locations.len();
                 windows.push(visits(&mut locations, &numbers, request));
                 rank += stride;

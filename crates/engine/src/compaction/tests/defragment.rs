@@ -330,10 +330,10 @@ fn a_failure_of_any_call_loses_nothing() {
     filled.store.sync().unwrap();
     let copy = || Bench::on(filled.disk.crashed_image(CrashPlan::LoseUnsynced), options(4 << 10));
     let mut whole = copy();
-    let first = whole.disk.calls();
+    let first = whole.disk.device_call_count();
     while whole.step(CompactionGoal::Idle) {}
     assert!(whole.gathered() > whole.store.stats().live_bytes, "there was a merge");
-    for call in sample(first + 1..=whole.disk.calls(), 10) {
+    for call in sample(first + 1..=whole.disk.device_call_count(), 10) {
         for fault in [Fault::DeviceError, Fault::StorageFull] {
             let mut bench = copy();
             bench.disk.fail_at(call, fault);

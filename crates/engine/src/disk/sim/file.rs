@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::fault::{CallKind, CallOutcome, Fault, SyncFailureMode, crashed_error, device_error};
 use super::state::{DiskState, FileContents, FileId, OpenedFile};
-use super::{Reads, SimDisk};
+use super::{SimDisk, SimReadMode};
 use crate::disk::{Access, DiskFile};
 
 /// Number of bytes after the append offset that are checked to be zero.
@@ -57,7 +57,7 @@ impl SimFile {
     }
 
     /// Loads the range into the simulated page cache, and returns the disk's read mode.
-    fn load(&self, offset: u64, length: usize) -> Reads {
+    fn load(&self, offset: u64, length: usize) -> SimReadMode {
         let mut machine = self.disk.lock_machine();
         machine.page_cache.read(self.file, offset, length);
         machine.reads
@@ -145,7 +145,7 @@ impl SimFile {
     fn read_mapped(
         &self,
         contents: &FileContents,
-        reads: Reads,
+        reads: SimReadMode,
         offset: u64,
         length: usize,
     ) -> io::Result<Cow<'_, [u8]>> {
@@ -158,7 +158,7 @@ impl SimFile {
             return Ok(Cow::Owned(self.mapped(contents, offset, length)));
         }
         match self.lent(contents, offset, length) {
-            Some(bytes) if reads == Reads::Borrowed => Ok(Cow::Borrowed(bytes)),
+            Some(bytes) if reads == SimReadMode::Borrowed => Ok(Cow::Borrowed(bytes)),
             _ => self.copied(contents, offset, length).map(Cow::Owned),
         }
     }

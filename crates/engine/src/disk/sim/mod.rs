@@ -86,7 +86,7 @@ const PROCESS: u32 = 1;
 
 /// Whether simulated reads return borrowed or copied bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Reads {
+pub enum SimReadMode {
     /// Reads return borrowed bytes if the file was opened read-only and has not changed since.
     /// Otherwise they return a copy.
     #[default]
@@ -105,7 +105,7 @@ pub struct SimDisk {
 struct Machine {
     state: DiskState,
     calls: FaultInjector,
-    reads: Reads,
+    reads: SimReadMode,
     page_cache: PageCache,
     random: Random,
     monotonic: Duration,
@@ -136,7 +136,7 @@ impl SimDisk {
     }
 
     /// Returns the number of calls that have reached the device.
-    pub fn calls(&self) -> u64 {
+    pub fn device_call_count(&self) -> u64 {
         self.lock_machine().calls.call_count()
     }
 
@@ -185,7 +185,7 @@ impl SimDisk {
     }
 
     /// Sets whether reads may return borrowed bytes.
-    pub fn set_read_mode(&self, reads: Reads) {
+    pub fn set_read_mode(&self, reads: SimReadMode) {
         self.lock_machine().reads = reads;
     }
 

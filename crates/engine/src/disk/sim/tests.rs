@@ -385,7 +385,7 @@ fn a_crash_stops_exactly_the_numbered_call_and_all_later_ones() {
     workload(&whole).unwrap();
     let kinds: BTreeSet<CallKind> = whole.trace().iter().map(|call| call.kind).collect();
     assert_eq!(kinds.len(), 14, "every kind of call: {kinds:?}");
-    for call in 1..=whole.calls() {
+    for call in 1..=whole.device_call_count() {
         let disk = SimDisk::new();
         disk.crash_at(call);
         assert!(!disk.is_crashed());
@@ -396,7 +396,7 @@ fn a_crash_stops_exactly_the_numbered_call_and_all_later_ones() {
         assert!(disk.open(&path("any"), Access::CreateNew { capacity: 1 }).is_err());
     }
     let disk = SimDisk::new();
-    disk.crash_at(whole.calls() + 1);
+    disk.crash_at(whole.device_call_count() + 1);
     workload(&disk).unwrap();
     assert!(!disk.is_crashed());
 }
@@ -405,12 +405,12 @@ fn a_crash_stops_exactly_the_numbered_call_and_all_later_ones() {
 fn a_failure_hits_exactly_the_numbered_call() {
     let whole = SimDisk::new();
     workload(&whole).unwrap();
-    for call in 1..=whole.calls() {
+    for call in 1..=whole.device_call_count() {
         let disk = SimDisk::new();
         disk.fail_at(call, Fault::DeviceError);
         let error = workload(&disk).unwrap_err();
         assert!(error.raw_os_error() == Some(libc::EIO) || error.to_string().contains("code: 5"));
-        assert_eq!(disk.calls(), call);
+        assert_eq!(disk.device_call_count(), call);
         assert!(!disk.is_crashed());
         disk.list(Path::new("/")).expect("the next call works");
     }
@@ -453,7 +453,7 @@ fn a_short_write_stores_a_prefix() {
 fn a_crash_during_a_write_leaves_its_first_bytes() {
     let disk = new_disk();
     let file = create_synced(&disk, "file", b"......");
-    disk.crash_during_write(disk.calls() + 1, 3);
+    disk.crash_during_write(disk.device_call_count() + 1, 3);
     file.write_at(0, b"abcdef").unwrap_err();
     assert!(disk.is_crashed());
     assert_eq!(found(&disk.crashed_image(CrashPlan::KeepAll), "file"), some(b"abc..."));
@@ -628,9 +628,9 @@ fn reads_are_borrowed_until_the_file_changes_or_copies_are_asked_for() {
     let writer = create(&disk, "file", b"one");
     let reader = disk.open(&path("file"), Access::ReadOnly).unwrap();
     assert!(matches!(reader.read(0, 3).unwrap(), Cow::Borrowed(b"one")));
-    disk.set_read_mode(Reads::Copied);
+    disk.set_read_mode(SimReadMode::Copied);
     assert!(matches!(reader.read(0, 3).unwrap(), Cow::Owned(_)));
-    disk.set_read_mode(Reads::Borrowed);
+    disk.set_read_mode(SimReadMode::Borrowed);
     let kept = reader.read(0, 3).unwrap();
     writer.write_at(0, b"two").unwrap();
     assert_eq!(*reader.read(0, 3).unwrap(), *b"two", "no stale bytes");
@@ -724,7 +724,7 @@ fn clocks_move_only_when_they_are_set() {
     assert_eq!(disk.wall_clock(), UnixMillis(5));
     assert_eq!(disk.monotonic(), monotonic + Duration::from_millis(1500));
     assert_eq!(disk.crashed_image(CrashPlan::LoseUnsynced).wall_clock(), UnixMillis(5));
-    assert_eq!(disk.calls(), 0, "clocks are not calls");
+    assert_eq!(disk.device_call_count(), 0, "clocks are not calls");
 }
 
 #[test]

@@ -132,7 +132,7 @@ fn tables_are_restored_at_the_same_time() {
     let entries = |table: usize| {
         (0..500_u32).map(move |number| {
             let tag = Tag::from_low_bits(u64::from(number) << 15);
-            Entry::new(tag, location(table as u64))
+            HashIndexEntry::new(tag, location(table as u64))
         })
     };
     thread::scope(|scope| {

@@ -7,7 +7,9 @@ use super::*;
 /// Inserts keys until the index contains `keys` of them.
 fn grow(index: &Index, keys: u64) {
     for number in index.len()..keys {
-        index.writer().insert(KeyHash::of(HashSeed(9), &number.to_le_bytes()), location(number));
+        index
+            .writer()
+            .insert(KeyHash::for_key(HashSeed(9), &number.to_le_bytes()), location(number));
     }
 }
 
@@ -16,7 +18,7 @@ fn a_key_costs_eleven_bytes() {
     let index = Index::new();
     for keys in [1_000_000, 1_123_000] {
         grow(&index, keys);
-        let bytes_a_key = index.bytes() as f64 / keys as f64;
+        let bytes_a_key = index.memory_usage() as f64 / keys as f64;
         assert!((10.0..11.2).contains(&bytes_a_key), "{bytes_a_key} bytes a key");
     }
 }

@@ -32,7 +32,7 @@ fn after_kill(disk: &SimDisk) -> KvStore {
 
 /// Returns three distinct keys that have the same hash.
 pub(crate) fn colliding_keys() -> [String; 3] {
-    let hash = |key: &str| KeyHash::of(HashSeed::COLLIDING, key.as_bytes());
+    let hash = |key: &str| KeyHash::for_key(HashSeed::COLLIDING, key.as_bytes());
     let mut keys = (0..).map(|n| format!("key-{n}")).filter(|key| hash(key) == hash("key-0"));
     std::array::from_fn(|_| keys.next().unwrap())
 }
@@ -168,7 +168,7 @@ fn verification_waits_for_the_disk_on_any_thread() {
     let table = store.contents().hash(a.as_bytes()).table();
     let entry = index.entries_including_displaced(table).1[0].entry;
     let verify = || verify_entry(&store.contents().segments, index, table, entry);
-    DiskWaitPolicy::Refused.during(verify).unwrap();
+    DiskWaitPolicy::Refused.run_with_policy(verify).unwrap();
     assert_eq!(store.estimated_len(), 2);
 }
 
@@ -186,12 +186,14 @@ fn scans_show_a_displaced_key_and_no_stale_record() {
         let mut found = Vec::new();
         let mut position = Some(ScanPosition::START);
         while let Some(at) = position {
-            let show = |entry: crate::EntryRef<'_>| found.push(Ok(store.contents().copy(entry)));
+            let show =
+                |entry: crate::EntryRef<'_>| found.push(Ok(store.contents().copy_entry(entry)));
             position = store.scan(at, 1, show).unwrap().next;
         }
         assert_eq!(values(found.drain(..)), expected);
         let mut scan = store.begin_shard_scan(ShardId(0)..=ShardId(0), Sequence(u64::MAX)).unwrap();
-        let mut show = |entry: crate::EntryRef<'_>| found.push(Ok(store.contents().copy(entry)));
+        let mut show =
+            |entry: crate::EntryRef<'_>| found.push(Ok(store.contents().copy_entry(entry)));
         while store.scan_shard(&mut scan, 1, |_| true, &mut show).unwrap() != ScanStatus::Complete {
         }
         assert_eq!(values(found.drain(..)), expected);
@@ -261,7 +263,8 @@ fn nothing_is_displaced_while_others_need_all_entries() {
         batch.set(&b, "new");
         let appended = is_late.then(|| store.append(&batch).unwrap());
         let _snapshot = (obstacle == 0).then(|| store.snapshot().unwrap());
-        let _pause = (obstacle == 1).then(|| complete(segments, keyspaces.default_keyspace()));
+        let _pause =
+            (obstacle == 1).then(|| keep_index_complete(segments, keyspaces.default_keyspace()));
         let _rewrite = (obstacle == 2).then(|| RewriteGuard::begin(segments, keyspaces, &first));
         match obstacle {
             3 => store.set_meter(Some(Arc::new(NoSums))),
@@ -296,7 +299,10 @@ fn the_memory_of_displaced_entries_is_limited() {
         disk.evict_pages();
         store.set(key, "").unwrap();
     }
-    assert_eq!(displaced(&store) as u64, MIN_BACKLOG_BYTES.div_ceil(DisplacedEntry::bytes(&key)));
+    assert_eq!(
+        displaced(&store) as u64,
+        MIN_BACKLOG_BYTES.div_ceil(DisplacedEntry::estimated_memory(&key))
+    );
     let StoreContents { segments, keyspaces, .. } = store.contents();
     verify_blind_writes_if_due(segments, keyspaces);
     assert!(keyspaces.backlog.is_empty());

@@ -42,7 +42,7 @@ impl DiskReserve {
         let after = wanted - wanted % super::BLOCK;
         self.bulk_removal.store(after, Ordering::Relaxed);
         state.shares.bulk_removal = after;
-        let total = state.shares.total();
+        let total = state.shares.total_bytes();
         if let Some(file) = state.file.as_ref().filter(|it| after < before && it.length() > total) {
             // A failure only leaves the reserve larger than necessary.
             let _ = file.truncate(total);
@@ -56,7 +56,10 @@ impl DiskReserve {
     pub fn max_preallocation(&self) -> u64 {
         match self.bulk_removal_bytes() {
             0 => u64::MAX,
-            _ => self.cached_available_space().now(SpaceClaim::Growth) / PREALLOCATION_DIVISOR,
+            _ => {
+                self.cached_available_space().available_now(SpaceClaim::Growth)
+                    / PREALLOCATION_DIVISOR
+            }
         }
     }
 }

@@ -28,7 +28,7 @@ const RUN: usize = 8;
 const CHECKSUM: usize = 4;
 
 fn checksum(segments: &Segments, segment: &Segment, offset: usize, bytes: &[u8]) -> u32 {
-    let place = [segments.store, segment.id.0, segment.born.0, segment.end(), offset as u64];
+    let place = [segments.store, segment.id.0, segment.born.0, segment.end_offset(), offset as u64];
     crc32c::crc32c_append(crc32c::crc32c(place.map(u64::to_le_bytes).as_flattened()), bytes)
 }
 

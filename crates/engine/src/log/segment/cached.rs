@@ -90,7 +90,7 @@ impl Segment {
 
     fn is_in_page_cache(&self, guard: &Guard, offset: u64) -> bool {
         let file = self.open_file(guard);
-        let readable = self.end().saturating_sub(offset);
+        let readable = self.end_offset().saturating_sub(offset);
         let first = readable.min(record::HEADER_LENGTH as u64) as usize;
         // If an access to the file's mapping has failed, report the record as resident, because
         // fetching it would not help. The read itself will report any error.
@@ -145,11 +145,12 @@ impl Segment {
     }
 
     /// Brings a record into the page cache, and into the record cache if there is one.
-    pub fn load(&self, guard: &Guard, offset: u64) {
+    pub fn load_into_caches(&self, guard: &Guard, offset: u64) {
         self.page_in(guard, offset);
         if self.memory.cache().is_some() {
             let read = |length| self.open_file(guard).read(offset, length).map(Vec::from);
-            let keep = |length| read(length).map(|bytes| self.keep(offset, &bytes));
+            let keep =
+                |length| read(length).map(|bytes| self.verify_and_cache_record(offset, &bytes));
             if let Ok(CacheAdmission::NeedsBytes(length)) =
                 keep(self.speculative_read_request(guard, offset).length)
             {
@@ -161,26 +162,26 @@ impl Segment {
     /// Returns a read request that is likely to cover the whole record at `offset`.
     pub fn speculative_read_request<'g>(&'g self, guard: &'g Guard, offset: u64) -> DirectRead<'g> {
         let usual = self.memory.usual_length.load(Ordering::Relaxed).max(SHORTEST_READ);
-        let length = usual.min(self.end().saturating_sub(offset)) as usize;
+        let length = usual.min(self.end_offset().saturating_sub(offset)) as usize;
         DirectRead { file: self.open_file(guard), offset, length }
     }
 
     /// Verifies the record at `offset` and adds it to the record cache. `bytes` must have been read
     /// starting at that offset.
-    pub fn keep(&self, offset: u64, bytes: &[u8]) -> CacheAdmission {
+    pub fn verify_and_cache_record(&self, offset: u64, bytes: &[u8]) -> CacheAdmission {
         let (Some(cache), Ok(header)) = (self.memory.cache(), Header::decode(bytes)) else {
             return CacheAdmission::Rejected;
         };
         let length = header.record_length();
         let usual = &self.memory.usual_length;
-        if length > LONGEST.min(self.end().saturating_sub(offset)) {
+        if length > LONGEST.min(self.end_offset().saturating_sub(offset)) {
             return CacheAdmission::Rejected;
         }
         let expected = usual.load(Ordering::Relaxed);
         usual.store(length.max(expected - expected / DECAY), Ordering::Relaxed);
         match bytes.get(..length as usize) {
             None => CacheAdmission::NeedsBytes(length as usize),
-            Some(record) if header.check(record, self.salt, offset).is_err() => {
+            Some(record) if header.verify_record(record, self.salt, offset).is_err() => {
                 CacheAdmission::Rejected
             }
             Some(record) => {

@@ -29,7 +29,7 @@ impl CorruptRecords {
 
     /// Queues the record at `offset` if `error` indicates corruption.
     #[cold]
-    pub fn note(&self, offset: u64, error: &Error) {
+    pub fn queue_if_corrupt(&self, offset: u64, error: &Error) {
         let noted = &mut self.lock().noted;
         if error.is_corruption() && noted.len() < MAX_QUEUED_OFFSETS {
             noted.insert(offset);
@@ -44,7 +44,7 @@ impl CorruptRecords {
         self.lock().keys.insert(offset, key.to_vec());
     }
 
-    pub fn key(&self, offset: u64) -> Option<Vec<u8>> {
+    pub fn recovered_key(&self, offset: u64) -> Option<Vec<u8>> {
         self.lock().keys.get(&offset).cloned()
     }
 
@@ -52,6 +52,6 @@ impl CorruptRecords {
     /// error is not caused by corruption.
     #[cold]
     pub fn recovered_key_or_error(&self, offset: u64, error: Error) -> Result<Vec<u8>> {
-        if error.is_corruption() { self.key(offset).ok_or(error) } else { Err(error) }
+        if error.is_corruption() { self.recovered_key(offset).ok_or(error) } else { Err(error) }
     }
 }

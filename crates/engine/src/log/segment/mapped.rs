@@ -81,7 +81,7 @@ impl<'g> MappedRecords<'g> {
     ) -> Option<R> {
         let Mapped { segment, file, bytes } = self.mapped(place)?;
         let start = bytes.get(place.offset() as usize..)?;
-        let taken = take(PlainSetRecord::check(start, segment.salt, place.offset())?);
+        let taken = take(PlainSetRecord::decode_and_verify(start, segment.salt, place.offset())?);
         (!file.has_faulted()).then_some(taken)
     }
 
@@ -99,7 +99,7 @@ impl<'g> MappedRecords<'g> {
         let slot = place.slot();
         let segment = self.segments.get(place, self.guard)?;
         let file = &**segment.file.load(self.guard)?;
-        let bytes = file.mapped(segment.end() as usize)?;
+        let bytes = file.mapped(segment.end_offset() as usize)?;
         let mapped = Mapped { segment, file, bytes };
         self.remembered[usize::from(slot.0) % CACHED_MAPPINGS] = Some((slot, mapped));
         Some(mapped)

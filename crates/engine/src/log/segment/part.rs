@@ -45,7 +45,7 @@ impl ValuePart<'_> {
 impl Segment {
     /// Reads a record like [`record`](Segment::record), except that `take` may receive only the
     /// requested part of the value.
-    pub fn part<R>(
+    pub fn read_partial_record<R>(
         &self,
         guard: &Guard,
         (offset, part): (u64, ValuePart<'_>),
@@ -54,7 +54,7 @@ impl Segment {
         if let Some(taken) = self.checked_part(guard, (offset, part), &mut take) {
             return Ok(taken);
         }
-        let (taken, mut fingerprints) = self.record(guard, offset, |header, record| {
+        let (taken, mut fingerprints) = self.with_record(guard, offset, |header, record| {
             let mut fingerprints = Vec::new();
             if is_long(header) {
                 let start = self.fingerprint(offset, header, record);
@@ -85,8 +85,8 @@ impl Segment {
         let is_cold = self.needs_cache_lookup();
         let read = |from: usize, length: usize| {
             let at = offset + from as u64;
-            let is_there =
-                at + length as u64 <= self.end() && (!is_cold || file.is_resident(at, length));
+            let is_there = at + length as u64 <= self.end_offset()
+                && (!is_cold || file.is_resident(at, length));
             is_there.then(|| file.read(at, length).ok())?
         };
         if is_cold && self.is_cached(offset) {

@@ -101,7 +101,7 @@ impl Segment {
     /// [`Error::NotInMemory`] or [`Error::LongRecord`] if this thread is not allowed to wait for
     /// it.
     #[inline]
-    pub fn record<R>(
+    pub fn with_record<R>(
         &self,
         guard: &Guard,
         offset: u64,
@@ -117,13 +117,13 @@ impl Segment {
     fn cold_record(&self, guard: &Guard, offset: u64, take: Take<'_>) -> Result<()> {
         match self.read_from_cache(guard, offset, FetchScope::Record)? {
             Some(CachedRecord { header, bytes }) => self
-                .take_plain(&header, header.view(&bytes), take)
+                .take_plain(&header, header.view_record(&bytes), take)
                 .map_err(|why| Error::corrupt(&self.path, offset, why.describe())),
             None => self.any_record(guard, offset, take),
         }
     }
 
-    /// Reads a record like [`record`](Segment::record), but bypasses the record cache and waits for
+    /// Reads a record like [`with_record`](Segment::with_record), but bypasses the record cache and waits for
     /// the disk if necessary.
     #[inline]
     pub fn read_record_uncached<R>(
@@ -138,7 +138,7 @@ impl Segment {
         }
     }
 
-    /// The fast path of [`record`](Segment::record). Returns `None` if the record is longer than 1
+    /// The fast path of [`with_record`](Segment::with_record). Returns `None` if the record is longer than 1
     /// KiB or cannot be read, in which case `take` may already have been called. It avoids `Result`
     /// because moving the large `Error` type is slow.
     #[inline]
@@ -149,14 +149,14 @@ impl Segment {
         take: impl FnOnce(&Header, &Record<'_>) -> R,
     ) -> Option<R> {
         let file = &**self.file.load(guard)?;
-        let readable = self.end().saturating_sub(offset).min(SHORT_RECORD) as usize;
+        let readable = self.end_offset().saturating_sub(offset).min(SHORT_RECORD) as usize;
         let start = file.read(offset, readable).ok()?;
         prefetch(&start);
         let header = Header::decode(&start).ok()?;
         if let Some(rest) = start.get(PREFETCHED_BYTES..header.record_length() as usize) {
             prefetch_block(rest);
         }
-        let stored = header.check(&start, self.salt, offset).ok()?;
+        let stored = header.verify_record(&start, self.salt, offset).ok()?;
         let taken = self.take_plain(&header, stored, take).ok()?;
         let is_intact = matches!(start, Cow::Owned(_)) || !file.has_faulted();
         is_intact.then_some(taken)
@@ -176,12 +176,12 @@ impl Segment {
         Ok(take(header, &record))
     }
 
-    /// The slow path of [`record`](Segment::record), which handles large records and reports
+    /// The slow path of [`with_record`](Segment::with_record), which handles large records and reports
     /// errors.
     #[cold]
     fn any_record(&self, guard: &Guard, offset: u64, mut take: Take<'_>) -> Result<()> {
         self.read_with(guard, |file, source| self.record_from(file, source, offset, &mut take))
-            .inspect_err(|error| self.corrupt.note(offset, error))
+            .inspect_err(|error| self.corrupt.queue_if_corrupt(offset, error))
     }
 
     /// Returns whether the file contains a valid record at `offset`. Unlike a read, this does not
@@ -197,7 +197,7 @@ impl Segment {
         if let Some(cached) = self.read_from_cache(guard, offset, FetchScope::Record)? {
             return Ok(cached.header);
         }
-        let readable = self.end().saturating_sub(offset);
+        let readable = self.end_offset().saturating_sub(offset);
         let length = readable.min(record::HEADER_LENGTH as u64) as usize;
         self.read_with(guard, |file, source| {
             let bytes = self.fetch(file, source, offset, length)?;
@@ -238,7 +238,11 @@ impl Segment {
             && let Some(CachedRecord { header, bytes }) =
                 self.read_from_cache(guard, offset, FetchScope::Record)?
         {
-            return Ok(MatchedRecord::of(&header, &header.view(&bytes).into_raw_record(), key));
+            return Ok(MatchedRecord::of(
+                &header,
+                &header.view_record(&bytes).into_raw_record(),
+                key,
+            ));
         }
         let file = self.open_file(guard);
         if !file.has_faulted()
@@ -260,8 +264,13 @@ impl Segment {
         })
     }
 
-    /// Reads a record like [`record`](Segment::record), but passes only its key to `on_key`.
-    pub fn key<R>(&self, guard: &Guard, offset: u64, on_key: impl Fn(&[u8]) -> R) -> Result<R> {
+    /// Reads a record like [`with_record`](Segment::with_record), but passes only its key to `on_key`.
+    pub fn with_key<R>(
+        &self,
+        guard: &Guard,
+        offset: u64,
+        on_key: impl Fn(&[u8]) -> R,
+    ) -> Result<R> {
         if self.needs_cache_lookup()
             && let Some(CachedRecord { header, bytes }) =
                 self.read_from_cache(guard, offset, FetchScope::Record)?
@@ -276,7 +285,9 @@ impl Segment {
         match self.short_record(guard, offset, |_, record| take(record.key)) {
             Some(taken) => Ok(taken),
             None => {
-                self.part(guard, (offset, super::ValuePart::Start), |_, record| take(record.key))
+                self.read_partial_record(guard, (offset, super::ValuePart::Start), |_, record| {
+                    take(record.key)
+                })
             }
         }
     }
@@ -310,13 +321,13 @@ impl Segment {
     }
 
     /// Matches a key like [`match_key`](Segment::match_key), but always verifies the checksum.
-    pub fn match_key_verified(
+    pub fn verified_metadata_if_key_matches(
         &self,
         guard: &Guard,
         offset: u64,
         key: &[u8],
     ) -> Result<Option<MatchedRecord>> {
-        self.record(guard, offset, |header, record| MatchedRecord::of(header, record, key))
+        self.with_record(guard, offset, |header, record| MatchedRecord::of(header, record, key))
     }
 
     fn match_key_unverified(
@@ -325,7 +336,7 @@ impl Segment {
         offset: u64,
         key: &[u8],
     ) -> Option<MatchedRecord> {
-        let readable = usize::try_from(self.end().checked_sub(offset)?).ok()?;
+        let readable = usize::try_from(self.end_offset().checked_sub(offset)?).ok()?;
         let wanted = record::HEADER_LENGTH + 8 + key.len();
         let bytes = file.read(offset, wanted.min(readable)).ok()?;
         let header = Header::decode(&bytes).ok()?;
@@ -353,7 +364,7 @@ impl Segment {
         let begins_alike = header.is_compressed()
             || file.read(offset + start, first).is_ok_and(|bytes| *bytes == value[..first]);
         begins_alike
-            && self.record(guard, offset, |_, record| record.value == value).unwrap_or(false)
+            && self.with_record(guard, offset, |_, record| record.value == value).unwrap_or(false)
     }
 
     fn record_from<R>(
@@ -363,7 +374,7 @@ impl Segment {
         offset: u64,
         take: &mut impl FnMut(&Header, &Record<'_>) -> R,
     ) -> Result<R> {
-        let readable = self.end().saturating_sub(offset);
+        let readable = self.end_offset().saturating_sub(offset);
         let start = read_bytes(file, source, offset, readable.min(FIRST_FETCH) as usize);
         let malformed = |why: RecordDecodeError| Error::corrupt(&self.path, offset, why.describe());
         let start = match start.map_err(|error| self.map_read_error(offset, error)) {
@@ -383,7 +394,7 @@ impl Segment {
         }
         let length = header.record_length() as usize;
         if length <= start.len() {
-            let stored = header.check(&start, self.salt, offset).map_err(malformed)?;
+            let stored = header.verify_record(&start, self.salt, offset).map_err(malformed)?;
             return self.take_plain(&header, stored, take).map_err(malformed);
         }
         if exceeds_max_record_length(length) {
@@ -396,7 +407,7 @@ impl Segment {
             file.will_need(offset, length);
         }
         let bytes = self.fetch(file, source, offset, length)?;
-        let stored = header.check(&bytes, self.salt, offset).map_err(malformed)?;
+        let stored = header.verify_record(&bytes, self.salt, offset).map_err(malformed)?;
         self.take_plain(&header, stored, take).map_err(malformed)
     }
 

@@ -75,7 +75,7 @@ impl Segments {
         if claim == SpaceClaim::Growth {
             return action();
         }
-        self.reserve.set_quotas(self.shares(0));
+        self.reserve.set_quotas(self.reserve_quotas(0));
         let has_room = || self.reserve.available_bytes(claim) >= bytes;
         if self.reserve.is_partly_used() && !has_room() {
             return Err(Error::DiskFull { path: self.names.folder().to_owned() });
@@ -102,7 +102,7 @@ impl Segments {
         length: u64,
         claim: SpaceClaim,
     ) -> Result<()> {
-        let growth = length.saturating_sub(segment.end());
+        let growth = length.saturating_sub(segment.end_offset());
         let grow = || {
             let allocated = file.allocate(length);
             allocated.map_err(|error| Error::io("extend", &segment.path, error))
@@ -125,12 +125,12 @@ impl Segments {
     /// Returns [`Error::DiskFull`] if the reserve could not be fully restored, and [`Error::Io`] on
     /// other failures.
     pub fn replenish_disk_reserve(&self, growth_bytes: u64) -> Result<()> {
-        self.reserve.replenish(self.shares(0), self.shares(growth_bytes))
+        self.reserve.replenish(self.reserve_quotas(0), self.reserve_quotas(growth_bytes))
     }
 
     /// Computes how much disk space to reserve for each purpose once the log has grown by
     /// `growth_bytes` bytes.
-    pub fn shares(&self, growth_bytes: u64) -> ReserveQuotas {
+    pub fn reserve_quotas(&self, growth_bytes: u64) -> ReserveQuotas {
         let registry = self.registry();
         let mut log = 0;
         let mut stale = 0;
@@ -142,11 +142,11 @@ impl Segments {
             stale += usage.stale;
             tombstones += usage.tombstones;
             if segment.has_retained_log_entries() {
-                unapplied += segment.end().saturating_sub(segment.applied_offset());
+                unapplied += segment.end_offset().saturating_sub(segment.applied_offset());
             }
         }
         let garbage = stale + tombstones.saturating_sub(log / TOMBSTONE_TOLERANCE_DIVISOR);
-        ReserveQuotas::of(
+        ReserveQuotas::for_log(
             log + growth_bytes,
             garbage,
             registry.by_id.len() as u64,
@@ -173,7 +173,7 @@ impl Segments {
             role,
             state: SegmentState::Open,
         };
-        let path = self.names.segment(entry.id);
+        let path = self.names.segment_path(entry.id);
         let slot = self.take_slot()?;
         let made = self.create_file(&entry, capacity).and_then(|file| {
             let salt = ChecksumSalt::new(self.store, entry.id);
@@ -204,7 +204,7 @@ impl Segments {
         entry: &SegmentEntry,
         capacity: u64,
     ) -> std::result::Result<Arc<dyn crate::disk::DiskFile>, UpdateFailure> {
-        let path = self.names.segment(entry.id);
+        let path = self.names.segment_path(entry.id);
         let unchanged = |what, error| UpdateFailure::Unchanged(Error::io(what, &path, error));
         let file = self.disk.open(&path, Access::CreateNew { capacity }).map_err(|error| {
             match error.kind() {
@@ -233,7 +233,7 @@ impl Segments {
             }
             UpdateFailure::Unchanged(error) => error,
         };
-        let path = self.names.segment(entry.id);
+        let path = self.names.segment_path(entry.id);
         match self.disk.remove(&path) {
             Err(remove) if remove.kind() != ErrorKind::NotFound => {
                 self.fence.raise(&Error::io("remove", &path, remove));

@@ -31,17 +31,17 @@ impl Segments {
             return Ok(());
         }
         registry.has_compression = true;
-        self.save_or_reject_writes(&registry).inspect_err(|_| registry.has_compression = false)
+        self.save_manifest_locked(&registry).inspect_err(|_| registry.has_compression = false)
     }
 
     /// Rewrites the manifest with the current format version. Call this before logging anything
     /// that older builds would misread.
     pub fn upgrade_manifest(&self) -> Result<()> {
-        self.save_or_reject_writes(&self.registry())
+        self.save_manifest_locked(&self.registry())
     }
 
     /// Calls `read` with the keyspace catalog.
-    pub fn keyspaces<T>(&self, read: impl FnOnce(&Catalog) -> T) -> T {
+    pub fn with_catalog<T>(&self, read: impl FnOnce(&Catalog) -> T) -> T {
         read(&self.registry().keyspaces)
     }
 
@@ -55,7 +55,7 @@ impl Segments {
         let oldest = registry.by_id.values().map(|segment| segment.born).min();
         registry.keyspaces.prune_obsolete_removals(oldest.unwrap_or(Sequence(u64::MAX)));
         let changed = change(&mut registry.keyspaces)
-            .and_then(|changed| self.save_or_reject_writes(&registry).map(|()| changed));
+            .and_then(|changed| self.save_manifest_locked(&registry).map(|()| changed));
         if changed.is_err() {
             registry.keyspaces = keyspaces;
         }
@@ -66,7 +66,7 @@ impl Segments {
     pub fn set_origin(&self, origin: StoreOrigin) -> Result<()> {
         let mut registry = self.registry();
         registry.origin = origin;
-        self.save_or_reject_writes(&registry)
+        self.save_manifest_locked(&registry)
     }
 
     /// Writes the manifest with the current state of all segments.
@@ -77,16 +77,16 @@ impl Segments {
     /// [`Error::DiskFull`], the store is fenced only if the new manifest had already been renamed
     /// into place.
     pub fn save_manifest(&self) -> Result<()> {
-        self.save_or_reject_writes(&self.registry())
+        self.save_manifest_locked(&self.registry())
     }
 
-    pub(super) fn save_or_reject_writes(&self, registry: &SegmentRegistry) -> Result<()> {
+    pub(super) fn save_manifest_locked(&self, registry: &SegmentRegistry) -> Result<()> {
         self.fence.check()?;
         self.save(registry).map_err(|failed| {
             if let UpdateFailure::InDoubt(error) = &failed {
                 self.fence.raise(error);
             }
-            failed.error()
+            failed.into_error()
         })
     }
 
@@ -121,7 +121,7 @@ impl Segments {
             next_sequence: self.next_sequence(),
             origin: registry.origin,
             clock: self.clock.state_for_manifest(),
-            segments: registry.by_id.values().map(|segment| segment.entry()).collect(),
+            segments: registry.by_id.values().map(|segment| segment.manifest_entry()).collect(),
             keyspaces: registry.keyspaces.clone(),
         }
     }

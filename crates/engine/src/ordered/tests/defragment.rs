@@ -19,7 +19,7 @@ fn key(number: u64) -> Vec<u8> {
 /// Frees all retired nodes, retrying because concurrently running tests can delay reclamation.
 fn free_old(tree: &Tree) {
     let is_done = (0..60_000).any(|_| {
-        let has_more = tree.collect(10_000);
+        let has_more = tree.free_obsolete_nodes(10_000);
         if !has_more && tree.writer().garbage.len() > 0 {
             collect();
             thread::sleep(Duration::from_millis(1));
@@ -46,7 +46,7 @@ fn with_gaps(keys: u64) -> (Tree, Log) {
 
 /// Returns whether the allocated memory is close to the size of the live nodes.
 fn is_compact(tree: &Tree) -> bool {
-    (tree.bytes() as u64) < live_bytes(tree) * 13 / 10 + (1 << 20)
+    (tree.memory_usage() as u64) < live_bytes(tree) * 13 / 10 + (1 << 20)
 }
 
 /// Runs defragmentation to completion and returns the number of batches that it committed.
@@ -66,19 +66,19 @@ fn defragment_fully(tree: &Tree) -> u64 {
 fn chunks_are_returned_after_a_snapshot_and_after_removes() {
     const KEYS: u64 = 800_000;
     let (tree, log) = with_gaps(KEYS);
-    assert!(!is_compact(&tree), "{} bytes for {}", tree.bytes(), live_bytes(&tree));
+    assert!(!is_compact(&tree), "{} bytes for {}", tree.memory_usage(), live_bytes(&tree));
     let batches = defragment_fully(&tree);
-    assert!(is_compact(&tree), "{} bytes for {}", tree.bytes(), live_bytes(&tree));
+    assert!(is_compact(&tree), "{} bytes for {}", tree.memory_usage(), live_bytes(&tree));
     assert!((1..1_000).contains(&batches), "{batches} batches");
     check(&tree, &log);
 
     for n in (0..KEYS).step_by(2) {
-        let mut batch = tree.batch();
+        let mut batch = tree.begin_batch();
         assert!(batch.remove(&key(n), &log).unwrap().is_some());
         batch.commit();
     }
     defragment_fully(&tree);
-    assert!(is_compact(&tree), "{} bytes for {}", tree.bytes(), live_bytes(&tree));
+    assert!(is_compact(&tree), "{} bytes for {}", tree.memory_usage(), live_bytes(&tree));
     check(&tree, &log);
     assert_eq!(tree.view(&pin()).len(), KEYS / 2);
     assert_eq!(defragment_fully(&tree), 0, "nothing is left to do");

@@ -43,7 +43,7 @@ fn elements_are_counted_through_all_changes_and_a_checkpoint() {
         // how many of every ten inserts are collection elements.
         for (inserts, heads) in [(9, 0), (9, 1), (9, 10), (1, 10), (0, 0), (7, 5)] {
             for _ in 0..keys.len() / 10 {
-                let mut batch = tree.batch();
+                let mut batch = tree.begin_batch();
                 for _ in 0..10 {
                     let key = random.choice(&keys).unwrap();
                     let content = match random.u8(..10) {
@@ -65,7 +65,7 @@ fn elements_are_counted_through_all_changes_and_a_checkpoint() {
             compare(&tree, &log, &model, &keys);
         }
         let copy = Tree::new();
-        let mut loader = copy.load();
+        let mut loader = copy.begin_bulk_load();
         tree.view(&pin()).leaves().for_each(|leaf| loader.push_leaf(leaf));
         loader.finish();
         compare(&copy, &log, &model, &keys);
@@ -76,7 +76,7 @@ fn elements_are_counted_through_all_changes_and_a_checkpoint() {
 fn the_blocks_of_small_collections_are_found_without_a_read() {
     let tree = Tree::new();
     let mut log = Log::default();
-    let mut batch = tree.batch();
+    let mut batch = tree.begin_batch();
     for number in 0..10_000 {
         let key = element(number % 1000, number);
         let target = Target { location: log.append(&key), content: RecordContent::Block(9) };

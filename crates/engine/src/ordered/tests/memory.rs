@@ -24,7 +24,7 @@ fn memory_usage_shrinks_when_keys_are_removed() {
     let key = KINDS[0].1;
     (0..300_000).for_each(|n| _ = insert(&tree, &mut log, &key(n)));
     for n in (0..300_000).filter(|n| n % 10 > 0) {
-        let mut batch = tree.batch();
+        let mut batch = tree.begin_batch();
         assert!(batch.remove(&key(n), &log).unwrap().is_some());
         batch.commit();
     }
@@ -42,13 +42,13 @@ fn a_tree_without_memory_has_no_room_until_keys_are_removed() {
             tree.remaining_capacity() == 0
         });
         assert!(last.is_some_and(|last| last > 100), "{last:?}");
-        let mut batch = tree.batch();
+        let mut batch = tree.begin_batch();
         batch.clear();
         batch.commit();
         // Retry, because concurrently running tests can delay the reclamation of old nodes.
         aryavarth_testkit::eventually("the tree has room", || {
             crate::reclaim::collect();
-            tree.collect(100_000);
+            tree.free_obsolete_nodes(100_000);
             tree.remaining_capacity() > 0
         });
     });

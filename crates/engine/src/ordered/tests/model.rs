@@ -20,8 +20,8 @@ fn compare(
     let guard = pin();
     let view = tree.view(&guard);
     assert_eq!(view.len(), model.len() as u64);
-    assert!(view.cursor(0).eq(model.values().copied()));
-    let mut cursor = view.cursor(u64::MAX);
+    assert!(view.cursor_at_rank(0).eq(model.values().copied()));
+    let mut cursor = view.cursor_at_rank(u64::MAX);
     assert!(std::iter::from_fn(|| cursor.previous()).eq(model.values().rev().copied()));
     for _ in 0..20 {
         let mut keys = [key(random.u64(..numbers)), key(random.u64(..numbers))];
@@ -34,7 +34,7 @@ fn compare(
         let ranks = view.rank_range(&**from..=&**to, log).expect("the log can be read");
         let expected = model.range::<Vec<u8>, _>(from..=to);
         assert!(
-            view.cursor(ranks.start)
+            view.cursor_at_rank(ranks.start)
                 .take((ranks.end - ranks.start) as usize)
                 .eq(expected.map(|(_, at)| *at))
         );
@@ -43,7 +43,7 @@ fn compare(
             cursor.previous(),
             model.range::<Vec<u8>, _>(..=to).next_back().map(|(_, at)| *at)
         );
-        let mut cursor = view.cursor(rank);
+        let mut cursor = view.cursor_at_rank(rank);
         assert_eq!(cursor.next(), view.nth(rank));
         let back = if rank < view.len() { cursor.previous() } else { None };
         assert_eq!(back, view.nth(rank));
@@ -68,7 +68,7 @@ fn run(key: KeyGenerator, seed: u64, numbers: u64, batches: u64) {
     let mut model = Model::new();
     let mut random = Rng::with_seed(seed);
     for number in 0..batches {
-        let mut batch = tree.batch();
+        let mut batch = tree.begin_batch();
         let mut next = model.clone();
         let inserts = if number / 60 % 2 == 0 { 7 } else { 2 };
         for _ in 0..random.u64(..60) {
@@ -111,7 +111,7 @@ fn run(key: KeyGenerator, seed: u64, numbers: u64, batches: u64) {
     }
     compare(&tree, &log, &model, &mut random, key, numbers);
     check(&tree, &log);
-    let mut batch = tree.batch();
+    let mut batch = tree.begin_batch();
     batch.remove_range(.., &log).expect("the log can be read");
     batch.commit();
     check(&tree, &log);
@@ -142,10 +142,10 @@ fn a_bulk_loaded_tree_matches_its_source() {
             }
             let tree = Tree::new();
             let copy = Tree::new();
-            let mut loader = tree.load();
+            let mut loader = tree.begin_bulk_load();
             model.iter().for_each(|(key, location)| loader.push(key, *location));
             loader.finish();
-            let mut loader = copy.load();
+            let mut loader = copy.begin_bulk_load();
             tree.view(&pin()).leaves().for_each(|leaf| loader.push_leaf(leaf));
             loader.finish();
             for tree in [tree, copy] {
@@ -162,7 +162,7 @@ fn a_bulk_loaded_tree_matches_its_source() {
 fn an_unfinished_load_leaves_nothing() {
     let tree = Tree::new();
     let mut log = Log::default();
-    let mut loader = tree.load();
+    let mut loader = tree.begin_bulk_load();
     for number in 0..50_000_u32 {
         loader.push(&number.to_be_bytes(), log.append(&number.to_be_bytes()));
     }

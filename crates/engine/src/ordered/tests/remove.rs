@@ -6,7 +6,7 @@ use super::*;
 fn rebuilds_root(tree: &Tree, log: &Log, key: &[u8]) -> bool {
     let separators = || tree.writer().root.top.expect("the tree has keys").separators;
     let before = separators();
-    let mut batch = tree.batch();
+    let mut batch = tree.begin_batch();
     assert!(batch.remove(key, log).expect("the log can be read").is_some());
     batch.commit();
     separators() != before

@@ -8,7 +8,7 @@ use fastrand::Rng;
 use super::*;
 
 fn locations(view: TreeView<'_>) -> Vec<Location> {
-    view.cursor(0).collect()
+    view.cursor_at_rank(0).collect()
 }
 
 #[test]
@@ -19,7 +19,7 @@ fn a_snapshot_stays_as_it_is_while_the_tree_changes() {
     let mut snapshots = Vec::new();
     for round in 0..12_000 {
         let key = random.u32(..3_000).to_be_bytes();
-        let mut batch = tree.batch();
+        let mut batch = tree.begin_batch();
         match random.u64(..3) {
             0 => _ = batch.remove(&key, &log).unwrap(),
             _ => _ = batch.insert(&key, log.append(&key), &log).unwrap(),
@@ -45,7 +45,7 @@ fn a_snapshot_stays_as_it_is_while_the_tree_changes() {
         }
     }
     snapshots.clear();
-    (0..1_000).for_each(|_| _ = tree.collect(1_000));
+    (0..1_000).for_each(|_| _ = tree.free_obsolete_nodes(1_000));
     check(&tree, &log);
 }
 
@@ -62,8 +62,8 @@ fn a_snapshot_keeps_only_its_own_nodes() {
     // Retry, because concurrently running tests can delay the reclamation of old nodes.
     aryavarth_testkit::eventually("only two versions are left", || {
         crate::reclaim::collect();
-        tree.collect(1_000_000);
-        32 * tree.writer().arena.used() < 3 * one_version
+        tree.free_obsolete_nodes(1_000_000);
+        32 * tree.writer().arena.units_in_use() < 3 * one_version
     });
 }
 
@@ -83,7 +83,7 @@ fn a_moved_record_is_found_in_every_version() {
     assert_eq!(snapshot.view(&pin()).find(&key, &log), Ok(Some(new)));
     // Once the key is removed, only the snapshot refers to the key's record. Relocating the record
     // must still update the snapshot's entry.
-    let mut batch = tree.batch();
+    let mut batch = tree.begin_batch();
     batch.remove(&key, &log).unwrap();
     batch.commit();
     let newest = log.append(&key);
@@ -110,7 +110,7 @@ fn readers_see_whole_batches_while_nodes_are_reused() {
         }
     }
     let location = |key: u32, value: u64| Location::from_bits(u64::from(key) << 24 | value);
-    let mut batch = tree.batch();
+    let mut batch = tree.begin_batch();
     for key in 0..KEYS {
         batch.insert(&key.to_be_bytes(), location(key, 1_000_000), &NoLog).unwrap();
     }
@@ -122,7 +122,8 @@ fn readers_see_whole_batches_while_nodes_are_reused() {
             scope.spawn(|| {
                 while !is_done.load(Ordering::Relaxed) {
                     let guard = pin();
-                    let values = tree.view(&guard).cursor(0).map(|at| at.bits() & 0xff_ffff);
+                    let values =
+                        tree.view(&guard).cursor_at_rank(0).map(|at| at.bits() & 0xff_ffff);
                     assert_eq!(values.sum::<u64>(), u64::from(KEYS) * 1_000_000);
                     reads.fetch_add(1, Ordering::Relaxed);
                 }
@@ -137,7 +138,7 @@ fn readers_see_whole_batches_while_nodes_are_reused() {
             if from == to {
                 continue;
             }
-            let mut batch = tree.batch();
+            let mut batch = tree.begin_batch();
             for (key, change) in [(from, 1_u64.wrapping_neg()), (to, 1)] {
                 let old = batch.view().find(&key.to_be_bytes(), &NoLog).unwrap().unwrap();
                 let new = Location::from_bits(old.bits().wrapping_add(change));
@@ -160,13 +161,13 @@ fn old_nodes_are_freed_after_deferred_actions_ran_out_of_order() {
     let mut log = Log::default();
     let mut retire_nodes = || {
         insert(&tree, &mut log, b"key");
-        let mut batch = tree.batch();
+        let mut batch = tree.begin_batch();
         batch.clear();
         batch.commit();
     };
     retire_nodes();
     await_actions();
-    tree.collect(0);
+    tree.free_obsolete_nodes(0);
     await_actions();
 
     // Make the deferred actions of two tree versions become runnable at the same time. The nested
@@ -174,14 +175,14 @@ fn old_nodes_are_freed_after_deferred_actions_ran_out_of_order() {
     let guard = crossbeam_epoch::pin();
     collect();
     guard.defer(collect);
-    tree.collect(0);
+    tree.free_obsolete_nodes(0);
     retire_nodes();
     drop(guard);
     await_actions();
 
     aryavarth_testkit::eventually("old nodes are freed", || {
         collect();
-        tree.collect(1_000);
+        tree.free_obsolete_nodes(1_000);
         tree.writer().garbage.len() == 0
     });
 }
@@ -192,9 +193,9 @@ fn the_size_is_known_while_a_batch_is_open() {
     let mut log = Log::default();
     let (sender, size) = std::sync::mpsc::channel();
     thread::scope(|scope| {
-        let mut batch = tree.batch();
+        let mut batch = tree.begin_batch();
         batch.insert(b"key", log.append(b"key"), &log).unwrap();
-        scope.spawn(|| sender.send(tree.bytes()));
+        scope.spawn(|| sender.send(tree.memory_usage()));
         assert!(size.recv_timeout(std::time::Duration::from_secs(60)).unwrap() > 0);
     });
 }

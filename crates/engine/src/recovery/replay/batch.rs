@@ -26,11 +26,11 @@ impl Recovery<'_> {
         covered: u64,
     ) -> Result<()> {
         let Some((offset, length)) = batch.first().copied() else { return Ok(()) };
-        let coverage = CheckpointCoverage::of(offset, covered);
+        let coverage = CheckpointCoverage::for_offset(offset, covered);
         let mut first = None;
         // Pin for this record only, so that old index nodes can be freed while a large batch is
         // replayed.
-        segment.record(&pin(), offset, |_, record| {
+        segment.with_record(&pin(), offset, |_, record| {
             first = Some((record.kind, record.shard, record.sequence, Vec::new()));
             if !is_user_record(record) {
                 let bytes =
@@ -58,7 +58,7 @@ impl Recovery<'_> {
                     carries: header.carries,
                     values: (!values.is_empty()).then(|| Arc::new(values)),
                 };
-                let due = self.replicated.entry(shard, place, &header, coverage);
+                let due = self.replicated.replay_entry(shard, place, &header, coverage);
                 self.replay_entries(&due)
             }
             // The dictionary was already loaded when the segment was opened.
@@ -94,7 +94,7 @@ impl Recovery<'_> {
     ) -> Result<()> {
         let guard = pin();
         let mut outcome = Ok(());
-        segment.record(&guard, offset, |_, record| {
+        segment.with_record(&guard, offset, |_, record| {
             if record.kind == RecordKind::State {
                 if coverage == CheckpointCoverage::Unknown {
                     segment.add_stale_bytes(length);
@@ -115,7 +115,7 @@ impl Recovery<'_> {
     ) -> Result<()> {
         match codec::ReplicaMetadata::decode(record.value) {
             Ok(state) => {
-                let due = self.replicated.state(record.shard, state, segment.id);
+                let due = self.replicated.replay_state_record(record.shard, state, segment.id);
                 self.replay_entries(&due)
             }
             Err(detail) => self.handle_corruption(Error::corrupt(&segment.path, offset, detail)),
@@ -147,14 +147,14 @@ impl Recovery<'_> {
         let guard = pin();
         let mut values = Vec::new();
         for (number, (offset, _)) in batch.iter().enumerate() {
-            let place = segment.record(&guard, *offset, |_, record| {
+            let place = segment.with_record(&guard, *offset, |_, record| {
                 self.update_record_stats(segment, record);
-                ValuePointer::of(record)
+                ValuePointer::from_record(record)
             })?;
             if let Some(place) = place
-                && let Some(owner) = self.segments.by_id(place.segment)
+                && let Some(owner) = self.segments.get_by_id(place.segment)
             {
-                values.push((number, self.segments.acquire_value_hold(&owner, place)));
+                values.push((number, self.segments.prevent_value_relocation(&owner, place)));
             }
         }
         Ok(values.into_iter().collect())
@@ -166,9 +166,9 @@ impl Recovery<'_> {
         if segment.role == SegmentRole::Log {
             self.last_in_log = Some((segment.id, record.sequence));
         }
-        if let Some(place) = ValuePointer::of(record) {
+        if let Some(place) = ValuePointer::from_record(record) {
             segment.set_has_deadline_records();
-            if let Some(owner) = self.segments.by_id(place.segment) {
+            if let Some(owner) = self.segments.get_by_id(place.segment) {
                 self.segments.mark_referenced(&owner);
             }
         }
@@ -177,7 +177,7 @@ impl Recovery<'_> {
     fn replay_again(&mut self, segment: &Arc<Segment>, offset: u64, length: u64) -> Result<()> {
         let guard = pin();
         let mut outcome = Ok(());
-        segment.record(&guard, offset, |_, record| {
+        segment.with_record(&guard, offset, |_, record| {
             self.update_record_stats(segment, record);
             outcome =
                 self.replay_record(segment, (offset, length), record, CheckpointCoverage::Unknown);

@@ -47,7 +47,7 @@ impl Recovery<'_> {
             segment.add_tombstone(length, record.sequence);
         }
         let location = segment.location(offset);
-        let hash = KeyHash::of(self.segments.hash_seed, record.key);
+        let hash = KeyHash::for_key(self.segments.hash_seed, record.key);
         let is_blind = !is_counted && self.segments.memory.is_exceeded();
         if is_blind && self.displace(record, hash, location)? {
             return Ok(());
@@ -67,7 +67,7 @@ impl Recovery<'_> {
             Err(error) => return Err(error),
         };
         let Some(keyspace) = self.keyspaces.get(record.keyspace, &guard) else { return Ok(()) };
-        let target = Target { location, content: RecordContent::of(record) };
+        let target = Target { location, content: RecordContent::from_record(record) };
         match old {
             Some(old) if old.location == location => return Ok(()),
             Some(old)
@@ -89,7 +89,7 @@ impl Recovery<'_> {
                     assert!(replaced, "recovery is the only writer of the index");
                 }
                 if old.kind.has_value() {
-                    self.count_stale(&old, ValuePointer::of(record));
+                    self.count_stale(&old, ValuePointer::from_record(record));
                 }
             }
             None if keyspace.index.is_full() => {
@@ -119,7 +119,7 @@ impl Recovery<'_> {
         {
             return Ok(false);
         }
-        if self.displaced_bytes >= DisplacedEntryBacklog::limit(&self.segments) {
+        if self.displaced_bytes >= DisplacedEntryBacklog::memory_limit(&self.segments) {
             self.verify_displaced_entries()?;
         }
         let guard = pin();
@@ -136,8 +136,8 @@ impl Recovery<'_> {
         };
         let mut index = index.writer();
         index.save_displaced_entry(hash, record.key, old, &self.keyspaces.backlog.bytes);
-        index.change(EntryChange { hash, old: Some(old), new: Some(location) });
-        self.displaced_bytes += DisplacedEntry::bytes(record.key);
+        index.apply_change(EntryChange { hash, old: Some(old), new: Some(location) });
+        self.displaced_bytes += DisplacedEntry::estimated_memory(record.key);
         Ok(true)
     }
 
@@ -156,7 +156,7 @@ impl Recovery<'_> {
         offset: u64,
         keyspace: KeyspaceNumber,
     ) -> Result<()> {
-        if self.segments.keyspaces(|catalog| catalog.is_known_keyspace(keyspace)) {
+        if self.segments.with_catalog(|catalog| catalog.is_known_keyspace(keyspace)) {
             return Ok(());
         }
         let detail =
@@ -174,7 +174,7 @@ impl Recovery<'_> {
         }
         if let Some(value) = old.value
             && old.value != kept
-            && let Some(owner) = self.segments.by_id(value.segment)
+            && let Some(owner) = self.segments.get_by_id(value.segment)
         {
             owner.add_stale_bytes(value.length);
         }
@@ -199,7 +199,7 @@ impl Recovery<'_> {
             }
             let segment =
                 self.segments.get(location, &guard).expect("only what is there is indexed");
-            let read = segment.record(&guard, location.offset(), |header, other| {
+            let read = segment.with_record(&guard, location.offset(), |header, other| {
                 let same = other.key == record.key;
                 if same {
                     old = Some(IndexedRecord {
@@ -207,7 +207,7 @@ impl Recovery<'_> {
                         length: header.record_length(),
                         sequence: other.sequence,
                         kind: other.kind,
-                        value: ValuePointer::of(other),
+                        value: ValuePointer::from_record(other),
                     });
                 }
                 same

@@ -22,8 +22,8 @@ use crate::compaction::tests::copy_segment_without_removing;
 use crate::disk::Disk;
 use crate::disk::sim::{CrashPlan, SimDisk};
 use crate::{
-    Durability, EntryId, EntryIndex, KvStore, LogResetWrites, NewEntry, Options, Payload, ShardId,
-    Term, UnixMillis, WriteBatch,
+    ChangesOnLogReset, Durability, EntryId, EntryIndex, KvStore, NewEntry, Options, Payload,
+    ShardId, Term, UnixMillis, WriteBatch,
 };
 
 const SHARDS: Range<u16> = 0..3;
@@ -337,7 +337,7 @@ impl World {
         // Write one key atomically with the reset, as a replica does with its own metadata.
         let key = format!("{shard}:itself");
         let value = base.index.0.to_string();
-        let mut writes = LogResetWrites::default();
+        let mut writes = ChangesOnLogReset::default();
         writes.effects.set(&key, &value);
         log.values.insert(key, (value, None));
         self.store

@@ -60,7 +60,7 @@ impl KvStore {
         let first_unapplied = segments.applied_sequence();
         let applied = |segment: &Arc<Segment>| match segment.role {
             SegmentRole::Log => (segment.id, segment.applied_offset()),
-            SegmentRole::Survivors => (segment.id, segment.end()),
+            SegmentRole::Survivors => (segment.id, segment.end_offset()),
         };
         let offsets = segments.all().iter().map(applied).collect();
         let store = self.id();
@@ -99,9 +99,9 @@ impl Bookmark {
         let mut tail = Tail { sequence: store.last_version().0, ..Tail::default() };
         core.syncer.sync()?;
         let is_written =
-            |it: &Arc<Segment>| it.role == SegmentRole::Log && it.synced() > it.data_start();
+            |it: &Arc<Segment>| it.role == SegmentRole::Log && it.synced_offset() > it.data_start();
         if let Some(segment) = core.contents.segments.all().into_iter().rfind(is_written) {
-            (tail.segment, tail.end) = (segment.id.0, segment.synced());
+            (tail.segment, tail.end) = (segment.id.0, segment.synced_offset());
             tail.checksum = checksum_before(&segment, tail.end)?;
         }
         let mut words = vec![self.store, self.first_unapplied.0, self.offsets.len() as u64];
@@ -137,7 +137,7 @@ impl Bookmark {
         let keeps_tombstones = |it: &Arc<Segment>| {
             it.born <= self.first_unapplied && self.offsets.contains_key(&it.id)
         };
-        let unread = segments.iter().map(|it| it.end().saturating_sub(self.start_in(it)));
+        let unread = segments.iter().map(|it| it.end_offset().saturating_sub(self.start_in(it)));
         segments.iter().any(keeps_tombstones).then(|| unread.sum())
     }
 
@@ -163,7 +163,7 @@ impl Bookmark {
             watcher.cleared(*keyspace);
         }
         let segments = store.contents().segments.all();
-        let mut unread = segments.iter().filter(|it| self.start_in(it) < it.end());
+        let mut unread = segments.iter().filter(|it| self.start_in(it) < it.end_offset());
         unread.try_for_each(|segment| self.report_segment(segment, watcher))
     }
 
@@ -172,9 +172,9 @@ impl Bookmark {
         if self.store != store.id() || store.last_version().0 < sequence {
             return Ok(false);
         }
-        Ok(match store.contents().segments.from(SegmentId(segment)) {
+        Ok(match store.contents().segments.first_segment_at_or_after(SegmentId(segment)) {
             Some(same) if same.id.0 == segment => {
-                same.end() >= end && checksum_before(&same, end)? == checksum
+                same.end_offset() >= end && checksum_before(&same, end)? == checksum
             }
             later => later.is_some(),
         })
@@ -186,7 +186,8 @@ impl Bookmark {
 
     fn report_segment(&self, segment: &Segment, watcher: &dyn Watcher) -> Result<()> {
         let file = segment.file();
-        let mut scanner = Scanner::new(segment, &*file, self.start_in(segment), segment.end());
+        let mut scanner =
+            Scanner::new(segment, &*file, self.start_in(segment), segment.end_offset());
         scanner.skip_decompression();
         loop {
             match scanner.step()? {

@@ -234,8 +234,8 @@ impl MeterReporter<'_> {
             return Some(weigh(&key_at(segment, offset, &header)?, header.value_length(), &[]));
         }
         let mut whole = |record: &Record<'_>| weigh(record.key, record.value.len(), record.value);
-        let weighed = segment.record(guard, offset, |_, record| {
-            let Some(place) = ValuePointer::of(record) else { return Some(whole(record)) };
+        let weighed = segment.with_record(guard, offset, |_, record| {
+            let Some(place) = ValuePointer::from_record(record) else { return Some(whole(record)) };
             let owner = self.0.segments.get_if_referenced(place.segment, guard)?;
             match owner.read_header(guard, place.offset).ok()?.value_length() {
                 length if length > longest => Some(weigh(record.key, length, &[])),
@@ -249,7 +249,7 @@ impl MeterReporter<'_> {
 /// Reads a record's key without verifying the checksum. Returns `None` if the record extends past
 /// the end of its segment.
 fn key_at(segment: &Segment, offset: u64, header: &Header) -> Option<Vec<u8>> {
-    if offset + header.record_length() > segment.end() {
+    if offset + header.record_length() > segment.end_offset() {
         return None;
     }
     let file = segment.file();
@@ -286,7 +286,7 @@ impl crate::KvStore {
                 return;
             };
             if segment.as_ref().is_none_or(|segment| segment.id != next.0) {
-                segment = contents.segments.from(next.0);
+                segment = contents.segments.first_segment_at_or_after(next.0);
             }
             match &segment {
                 Some(segment) if segment.id == next.0 && next.1 >= HEADER_LENGTH => {
@@ -295,7 +295,10 @@ impl crate::KvStore {
                 // Look up the segment again under the lock, because a record may have been written
                 // to a new segment and applied in the meantime.
                 _ => MeterReporter(contents).advance(next, |_| {
-                    contents.segments.from(next.0).map_or(END, |it| (it.id, HEADER_LENGTH))
+                    contents
+                        .segments
+                        .first_segment_at_or_after(next.0)
+                        .map_or(END, |it| (it.id, HEADER_LENGTH))
                 }),
             }
         }
@@ -315,9 +318,10 @@ impl MeterReporter<'_> {
     fn count_record(&self, meter: &dyn RecordMeter, segment: &Segment, offset: u64, guard: &Guard) {
         let place = (segment.id, offset);
         let next_segment = (SegmentId(segment.id.0 + 1), 0);
-        if offset >= segment.end() {
-            return self
-                .advance(place, |_| if offset < segment.end() { place } else { next_segment });
+        if offset >= segment.end_offset() {
+            return self.advance(place, |_| {
+                if offset < segment.end_offset() { place } else { next_segment }
+            });
         }
         let header = segment.read_header(guard, offset).ok();
         let Some((header, key)) = header.and_then(|it| Some((it, key_at(segment, offset, &it)?)))

@@ -90,7 +90,7 @@ pub struct CandidateKeyFilter {
 impl CandidateKeyFilter {
     /// Returns whether `key` could be one of the keys that corruption has made unreadable.
     pub fn matches(&self, keyspace: KeyspaceNumber, key: &[u8]) -> bool {
-        let tag = || KeyHash::of(HashSeed(self.seed), key).tag().bits();
+        let tag = || KeyHash::for_key(HashSeed(self.seed), key).tag().bits();
         let mut ranges = self.ranges.get(&keyspace.0).into_iter().flatten();
         self.tags.get(&keyspace.0).is_some_and(|tags| tags.contains(&tag()))
             || ranges.any(|bounds| is_within(bounds, key))
@@ -118,7 +118,7 @@ impl UnreadableKey {
     }
 
     /// Returns the key as stored in the corrupt record. These bytes may themselves be damaged.
-    pub fn apparent(&self) -> Option<Vec<u8>> {
+    pub fn unverified_key(&self) -> Option<Vec<u8>> {
         let file = self.segment.file();
         let header = Header::decode(&file.read_copy(self.offset, HEADER_LENGTH).ok()?).ok()?;
         let key = header.key_range();
@@ -127,7 +127,7 @@ impl UnreadableKey {
 
     /// Recovers the key using the checksum, if the record has exactly one flipped bit.
     pub fn corrected_key(&self) -> Option<Vec<u8>> {
-        let length = self.segment.end().saturating_sub(self.offset).min(MAX_CORRECTED);
+        let length = self.segment.end_offset().saturating_sub(self.offset).min(MAX_CORRECTED);
         let mut bytes = self.segment.file().read_copy(self.offset, length as usize).ok()?;
         let (header, _) = correct_single_bit(&mut bytes, self.segment.salt, self.offset)?;
         Some(bytes[header.key_range()].to_vec())
@@ -137,7 +137,7 @@ impl UnreadableKey {
     /// bit flipped, and the keys that the record could contain if its header is corrupt.
     pub fn candidate_keys(&self) -> Vec<Vec<u8>> {
         let mut guesses = Vec::new();
-        if let Some(key) = self.apparent() {
+        if let Some(key) = self.unverified_key() {
             for bit in (0..8 * key.len()).take_while(|_| key.len() <= MAX_GUESSED) {
                 let mut flipped = key.clone();
                 flipped[bit / 8] ^= 1 << (bit % 8);
@@ -147,7 +147,7 @@ impl UnreadableKey {
         }
         for start in [HEADER_LENGTH, HEADER_LENGTH + size_of::<UnixMillis>()] {
             let start = self.offset + start as u64;
-            let length = self.segment.end().saturating_sub(start).min(MAX_GUESSED as u64);
+            let length = self.segment.end_offset().saturating_sub(start).min(MAX_GUESSED as u64);
             let bytes = self.segment.file().read_copy(start, length as usize).unwrap_or_default();
             guesses.extend((0..=bytes.len()).map(|length| bytes[..length].to_vec()));
         }
@@ -159,7 +159,7 @@ impl UnreadableKey {
     }
 
     fn diagnosis(self) -> CorruptionDiagnosis {
-        match self.segment.corrupt.key(self.offset) {
+        match self.segment.corrupt.recovered_key(self.offset) {
             Some(key) => CorruptionDiagnosis::Key(self.keyspace(), key),
             None => CorruptionDiagnosis::Hidden(self),
         }
@@ -198,7 +198,7 @@ impl KvStore {
         };
         for (number, place) in corruption_errors.iter().enumerate() {
             if let Some((segment, offset)) = self.core().locate_corruption(place)
-                && offset < segment.end()
+                && offset < segment.end_offset()
                 && !segment.is_intact(&pin(), offset)
             {
                 examination.diagnoses[number] = CorruptionDiagnosis::Unused;
@@ -245,12 +245,13 @@ impl KvStore {
         let index = &hidden.keyspace.index;
         let is_unknown = |at: Location| {
             let segment = contents.segment(at, &guard);
-            !segment.is_intact(&guard, at.offset()) && segment.corrupt.key(at.offset()).is_none()
+            !segment.is_intact(&guard, at.offset())
+                && segment.corrupt.recovered_key(at.offset()).is_none()
         };
         let fits = |key: &&[u8]| {
             let hash = contents.hash(key);
             let has_key = |at: Location| -> Result<bool> {
-                Ok(!is_unknown(at) && contents.match_key(at, key, &guard)?.is_some())
+                Ok(!is_unknown(at) && contents.metadata_if_key_matches(at, key, &guard)?.is_some())
             };
             !matches!(&hidden.clue, Clue::Gap(gap) if !is_within(&gap.bounds, key))
                 && index.contains(&guard, hash, key, hidden.location())
@@ -302,7 +303,7 @@ impl Examination<'_> {
                 let guard = pin();
                 let view = tree.view(&guard);
                 let mut last: Option<Arc<Gap>> = None;
-                for (rank, location) in (0_u64..).zip(view.cursor(0)) {
+                for (rank, location) in (0_u64..).zip(view.cursor_at_rank(0)) {
                     self.meet(keyspace, location, || {
                         last.take_if(|gap| !gap.ranks.contains(&rank));
                         let around = || Arc::new(Gap::around(contents, &view, rank, &guard));
@@ -360,7 +361,7 @@ impl Gap {
         let (start, from) = before.unwrap_or((0, Bound::Unbounded));
         let behind = (rank + 1..view.len()).find_map(intact);
         let (end, to) = behind.unwrap_or((view.len(), Bound::Unbounded));
-        let records = view.cursor(start).take((end - start) as usize).collect();
+        let records = view.cursor_at_rank(start).take((end - start) as usize).collect();
         Gap { ranks: start..end, bounds: (from, to), records }
     }
 }

@@ -40,7 +40,7 @@ impl FlippedBit {
         let (names, lock) =
             recovery::lock(&options.clone().create(Create::Never), directory).ok()?;
         let disk = Arc::clone(&options.disk);
-        let segment = SegmentId(names.number(path.file_name()?.to_str()?)?);
+        let segment = SegmentId(names.parse_file_number(path.file_name()?.to_str()?)?);
         let salt = ChecksumSalt::new(Manifest::load(&*disk, &names).ok()??.store, segment);
         let file = disk.open(path, Access::ReadOnly).ok()?;
         let length = file.length().checked_sub(*offset)?.min(MAX_LENGTH);

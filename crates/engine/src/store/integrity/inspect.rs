@@ -98,7 +98,7 @@ impl LogOperation {
             }
             RecordKind::Remove => return LogOperation::Remove { key: record.key.to_vec() },
             RecordKind::Dictionary => return LogOperation::Dictionary,
-            RecordKind::Deadline => ValuePointer::of(record)
+            RecordKind::Deadline => ValuePointer::from_record(record)
                 .ok_or("the place of its value is missing")
                 .map(|ValuePointer { segment, offset, .. }| LogOperation::Deadline {
                     key: record.key.to_vec(),
@@ -181,7 +181,7 @@ pub fn read_log(
     let mut named = None;
     for segment in found.segments.all() {
         let file = segment.file();
-        let mut scanner = Scanner::new(&segment, &*file, HEADER_LENGTH, segment.end());
+        let mut scanner = Scanner::new(&segment, &*file, HEADER_LENGTH, segment.end_offset());
         scanner.skip_unreadable_pages();
         let mut in_batch = false;
         loop {
@@ -202,7 +202,7 @@ pub fn read_log(
                         Some((known, name)) if *known == keyspace => Option::clone(name),
                         _ => found
                             .segments
-                            .keyspaces(|catalog| catalog.name(keyspace))
+                            .with_catalog(|catalog| catalog.name(keyspace))
                             .map(Arc::from),
                     };
                     named = Some((keyspace, keyspace_name.clone()));

@@ -81,14 +81,14 @@ impl CorruptContent {
 
 impl Scrub {
     /// Returns the number of bytes that remain to be verified.
-    pub fn left(&self) -> u64 {
+    pub fn remaining_bytes(&self) -> u64 {
         self.left.values().map(|(from, to)| to - from).sum()
     }
 
     pub(in crate::store) fn begin(contents: &StoreContents) -> Result<Scrub> {
         contents.check_open()?;
         let segments = contents.segments.all().into_iter();
-        let left = segments.map(|segment| (segment.id, (HEADER_LENGTH, segment.end())));
+        let left = segments.map(|segment| (segment.id, (HEADER_LENGTH, segment.end_offset())));
         Ok(Scrub { left: left.filter(|(_, (from, to))| from < to).collect() })
     }
 
@@ -106,8 +106,8 @@ impl Scrub {
         // Pinning prevents the segment from being truncated while it is read.
         let _guard = pin();
         // Skip a removed segment, because compaction verified its live records when it copied them.
-        if let Some(segment) = contents.segments.by_id(id) {
-            let end = end.min(segment.end());
+        if let Some(segment) = contents.segments.get_by_id(id) {
+            let end = end.min(segment.end_offset());
             let until = end.min(from + bytes.max(1));
             let reached =
                 Scrubber { contents, segment: &segment }.scrub((from, until, end), found)?;
@@ -203,7 +203,7 @@ impl Scrubber<'_> {
         let file = segment.file();
         let path = &segment.path;
         let read = |length: u64| {
-            let length = length.min(segment.end().saturating_sub(offset)) as usize;
+            let length = length.min(segment.end_offset().saturating_sub(offset)) as usize;
             file.read_copy(offset, length).map_err(|error| Error::io("read", path, error))
         };
         let Ok(header) = Header::decode(&read(record::HEADER_LENGTH as u64)?) else {
@@ -228,8 +228,12 @@ impl Scrubber<'_> {
         let segment = self.segment;
         let read = segment.file().read_copy(0, HEADER_LENGTH as usize);
         let header = read.map_err(|error| Error::io("read", &segment.path, error))?;
-        let checked =
-            check_header(&header, &segment.path, self.contents.segments.store, &segment.entry());
+        let checked = check_header(
+            &header,
+            &segment.path,
+            self.contents.segments.store,
+            &segment.manifest_entry(),
+        );
         let Err(error) = checked else { return Ok(None) };
         let header =
             encode_header(self.contents.segments.store, segment.id, segment.born, segment.role);
@@ -325,7 +329,7 @@ mod tests {
         while store.scrub(&mut scrub, 1, |place| found.push(place)).unwrap()
             == ScanStatus::InProgress
         {}
-        assert_eq!(scrub.left(), 0);
+        assert_eq!(scrub.remaining_bytes(), 0);
         found
     }
 

@@ -101,7 +101,7 @@ fn verify_closed(
     let mut report = VerifyReport {
         records: found.report.records_replayed,
         segments: segments.len() as u64,
-        bytes: segments.iter().map(|segment| segment.end()).sum(),
+        bytes: segments.iter().map(|segment| segment.end_offset()).sum(),
         corruption: found.corruption,
     };
     if let Err(error) = Checkpoint::load(disk, names, found.segments.store) {
@@ -149,7 +149,11 @@ fn verify_lists(contents: &StoreContents, report: &mut VerifyReport) {
     match Manifest::load(disk, names) {
         Ok(Some(_)) => {}
         Ok(None) => {
-            report.corruption.push(Error::corrupt(&names.manifest(), 0, "the manifest is missing"));
+            report.corruption.push(Error::corrupt(
+                &names.manifest_path(),
+                0,
+                "the manifest is missing",
+            ));
         }
         Err(error) => report.corruption.push(error),
     }
@@ -163,13 +167,14 @@ fn verify_segments(
     report: &mut VerifyReport,
     mut progress: impl FnMut(Progress),
 ) {
-    let segments: Vec<_> = contents.segments.all().into_iter().map(|s| (s.end(), s)).collect();
+    let segments: Vec<_> =
+        contents.segments.all().into_iter().map(|s| (s.end_offset(), s)).collect();
     let total = segments.iter().map(|(end, _)| end).sum();
     for (end, segment) in &segments {
         match verify_segment(contents, segment, *end, report) {
             // Report the error only if the segment still exists, because it may have been removed
             // concurrently.
-            Err(error) if contents.segments.by_id(segment.id).is_some() => {
+            Err(error) if contents.segments.get_by_id(segment.id).is_some() => {
                 report.corruption.push(error)
             }
             _ => {}
@@ -199,7 +204,9 @@ fn verify_segment(
     }
     let header = file.read_copy(0, HEADER_LENGTH.min(file.length()) as usize);
     let header = header.map_err(|error| segment.map_read_error(0, error))?;
-    if let Err(error) = check_header(&header, path, contents.segments.store, &segment.entry()) {
+    if let Err(error) =
+        check_header(&header, path, contents.segments.store, &segment.manifest_entry())
+    {
         report.corruption.push(error);
     }
     let end = end.min(file.length());
@@ -211,14 +218,16 @@ fn verify_segment(
         let why = match scanner.step()? {
             ScannerStep::Record { offset, length, record } => {
                 report.records += 1;
-                tracker.follow(&record, offset + length);
+                tracker.track_record(&record, offset + length);
                 continue;
             }
             // Compaction on a full disk may have truncated a sealed segment within a batch.
-            ScannerStep::End if tracker.start() == offset || segment.is_sealed() => return Ok(()),
+            ScannerStep::End if tracker.batch_start_offset() == offset || segment.is_sealed() => {
+                return Ok(());
+            }
             ScannerStep::End => {
                 let short = RecordDecodeError::Short.describe();
-                return Err(Error::corrupt(path, tracker.start(), short));
+                return Err(Error::corrupt(path, tracker.batch_start_offset(), short));
             }
             ScannerStep::Bad(why) => why,
         };

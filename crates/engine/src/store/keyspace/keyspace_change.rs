@@ -34,7 +34,7 @@ pub struct KeyspaceChange<'a> {
 
 /// Returns `true` if no keyspace has the given name.
 pub fn is_keyspace_missing(segments: &Segments, name: &str) -> bool {
-    segments.keyspaces(|catalog| catalog.find(name).is_none())
+    segments.with_catalog(|catalog| catalog.find(name).is_none())
 }
 
 impl KeyspaceChange<'_> {
@@ -115,7 +115,7 @@ impl KeyspaceChange<'_> {
     }
 
     pub fn remove(mut self, name: &str) -> Result<bool> {
-        let Some((number, _)) = self.contents.segments.keyspaces(|catalog| catalog.find(name))
+        let Some((number, _)) = self.contents.segments.with_catalog(|catalog| catalog.find(name))
         else {
             return Ok(false);
         };
@@ -137,7 +137,7 @@ impl KeyspaceChange<'_> {
     }
 
     pub fn swap(self, one: &str, other: &str) -> Result<bool> {
-        let find = |name| self.contents.segments.keyspaces(|catalog| catalog.find(name));
+        let find = |name| self.contents.segments.with_catalog(|catalog| catalog.find(name));
         let (Some((one, _)), Some((other, _))) = (find(one), find(other)) else {
             return Ok(false);
         };
@@ -162,7 +162,7 @@ impl KeyspaceChange<'_> {
         let last = self.contents.segments.last_sequence();
         let guard = pin();
         self.contents.keyspace(number, &guard)?;
-        let (ranges, has_room) = self.contents.segments.keyspaces(|catalog| {
+        let (ranges, has_room) = self.contents.segments.with_catalog(|catalog| {
             (catalog.removed_ranges(number), catalog.can_record_range_removal())
         });
         if !has_room {
@@ -171,12 +171,13 @@ impl KeyspaceChange<'_> {
         let records = LogKeyReader { segments: &self.contents.segments, guard: &guard };
         // Lock the tree and stage the removal before writing the manifest, so that nothing can fail
         // afterwards.
-        let mut batch = tree.batch();
+        let mut batch = tree.begin_batch();
         let before = tree.view(&guard);
         let span = ranges.merge_with_neighbors(KeySpan::new(range), |gap| {
             let ranks = before.rank_range(gap.bounds(), &records)?;
             Ok::<_, Error>(
-                !ranks.is_empty() || self.appender.in_flight.any(number, |key| gap.contains(key)),
+                !ranks.is_empty()
+                    || self.appender.in_flight.any_key_matches(number, |key| gap.contains(key)),
             )
         })?;
         let ranks = before.rank_range(span.bounds(), &records)?;
@@ -190,7 +191,7 @@ impl KeyspaceChange<'_> {
         self.contents.metering.restart_initial_scan(number);
         self.contents.watching.notify_keyspace_cleared(number);
         self.appender.in_flight.remove_matching(number, |key| span.contains(key));
-        self.abandoned.add(before.cursor(ranks.start).take(removed as usize), &guard);
+        self.abandoned.add(before.cursor_at_rank(ranks.start).take(removed as usize), &guard);
         drop((self, guard));
         collect();
         Ok(Some(removed))

@@ -113,7 +113,8 @@ impl KvStore {
         let core = self.core();
         let all = core.contents.keyspaces.all().into_iter();
         let info = |keyspace: Arc<KeyspaceState>| {
-            let name = core.contents.segments.keyspaces(|catalog| catalog.name(keyspace.number))?;
+            let name =
+                core.contents.segments.with_catalog(|catalog| catalog.name(keyspace.number))?;
             Some(KeyspaceInfo { name, kind: keyspace.kind, len: count(&keyspace) })
         };
         all.filter_map(info).collect()
@@ -129,7 +130,7 @@ impl KvStore {
     pub fn drop_keyspace(&self, name: &str) -> Result<bool> {
         if !self.core().options.keep_changes.is_zero()
             && let Some((number, kind)) =
-                self.contents().segments.keyspaces(|catalog| catalog.find(name))
+                self.contents().segments.with_catalog(|catalog| catalog.find(name))
             && number != KeyspaceNumber::DEFAULT
         {
             clear_with_tombstones(&self.keyspace(name, kind)?)?;
@@ -168,7 +169,7 @@ impl KvStore {
     /// Returns the keyspace with the given name, if it exists.
     fn find_keyspace(&self, name: &str, kind: KeyspaceKind) -> Result<Option<Arc<KeyspaceState>>> {
         let Some((number, actual)) =
-            self.contents().segments.keyspaces(|catalog| catalog.find(name))
+            self.contents().segments.with_catalog(|catalog| catalog.find(name))
         else {
             return Ok(None);
         };

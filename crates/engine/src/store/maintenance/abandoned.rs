@@ -56,11 +56,11 @@ impl PendingStaleRecords {
 
     /// Adds the queued records to their segments' stale byte counts. The caller must hold the
     /// maintenance lock, so that no segment is removed concurrently.
-    pub fn count(&self) {
+    pub fn add_to_stale_byte_counts(&self) {
         let records = std::mem::take(&mut *self.lock());
         for (segment, mut offsets) in records {
             // A segment that has already been removed needs no accounting.
-            let Some(segment) = self.contents.segments.by_id(segment) else { continue };
+            let Some(segment) = self.contents.segments.get_by_id(segment) else { continue };
             offsets.sort_unstable();
             for offset in offsets {
                 let guard = pin();

@@ -28,7 +28,7 @@ use crate::options::Durability;
 use crate::reclaim;
 use crate::store::contents::StoreContents;
 use crate::store::core::StoreCore;
-use crate::store::write::group_commit::{CommitLeader, PanicGuard};
+use crate::store::write::group_commit::{CommitLeaderKind, PanicGuard};
 
 /// How long the maintenance thread sleeps between rounds unless it is woken.
 const TICK: Duration = Duration::from_millis(250);
@@ -115,7 +115,7 @@ fn commit_loop(core: &StoreCore) {
     while !core.signals.is_stopping() {
         core.signals.wait_for_commit_request(tick);
         if core.signals.take_commit_request() {
-            core.committer.commit_as_leader(CommitLeader::Free);
+            core.committer.commit_as_leader(CommitLeaderKind::Free);
         }
         core.syncer.sync_if_due();
         core.syncer.preallocate_and_seal();
@@ -130,7 +130,7 @@ fn commit_loop(core: &StoreCore) {
         }
     }
     if core.signals.take_commit_request() {
-        core.committer.commit_as_leader(CommitLeader::Free);
+        core.committer.commit_as_leader(CommitLeaderKind::Free);
     }
 }
 
@@ -196,12 +196,12 @@ fn check_files(core: &StoreCore) {
     // Compaction unregisters a segment before deleting it, so only a missing segment that is still
     // registered is a problem.
     let is_deleted = |segment: &Arc<Segment>| {
-        !exists(&segment.path) && core.contents.segments.by_id(segment.id).is_some()
+        !exists(&segment.path) && core.contents.segments.get_by_id(segment.id).is_some()
     };
     let segment = segments.iter().find(|segment| is_deleted(segment));
     let deleted = match segment {
         Some(segment) => segment.path.clone(),
-        None if !exists(&names.manifest()) => names.manifest(),
+        None if !exists(&names.manifest_path()) => names.manifest_path(),
         None => return,
     };
     // Confirm by checking the file directly, because a directory listing can miss it.
@@ -223,7 +223,7 @@ impl MaintenanceState {
         if self.rounds.is_multiple_of(MEMORY_CHECK_ROUNDS) {
             self.return_memory(core);
         }
-        core.contents.segments.check_memory_budget();
+        core.contents.segments.resize_cache_for_memory_budget();
         let appended = core.log_end.lock().appended;
         let quiet = appended - self.appended < core.options.compaction_budget / 400;
         self.idle_rounds = if quiet { self.idle_rounds + 1 } else { 0 };

@@ -83,8 +83,8 @@ impl StoreCore {
         let total: u64 = manifest.segments.iter().map(|segment| segment.synced).sum();
         let mut report = BackupReport::default();
         for segment in &manifest.segments {
-            let from = self.contents.segments.names.segment(segment.id);
-            let to = copy.names.segment(segment.id);
+            let from = self.contents.segments.names.segment_path(segment.id);
+            let to = copy.names.segment_path(segment.id);
             if link(disk, &from, &to)? == Linked::No {
                 copy.require(total - report.bytes)?;
                 copy_file(disk, &from, &to, segment.synced)?;
@@ -161,19 +161,24 @@ fn copy_unchanging(
     segments.retain(|segment| segment.total_record_bytes() > 0);
     let mut manifest = core.contents.segments.manifest();
     let entry = |segment: &Arc<Segment>| {
-        let synced = segment.end();
+        let synced = segment.end_offset();
         let state = SegmentState::Sealed;
-        SegmentEntry { synced, state, ..segment.entry() }
+        SegmentEntry { synced, state, ..segment.manifest_entry() }
     };
     manifest.segments = segments.iter().map(entry).collect();
-    let total: u64 = segments.iter().map(|segment| segment.end()).sum();
+    let total: u64 = segments.iter().map(|segment| segment.end_offset()).sum();
     write_copy(disk, directory, |copy| {
         copy.require(total)?;
         let mut report = BackupReport::default();
         for segment in &segments {
-            copy_file(disk, &segment.path, &copy.names.segment(segment.id), segment.end())?;
+            copy_file(
+                disk,
+                &segment.path,
+                &copy.names.segment_path(segment.id),
+                segment.end_offset(),
+            )?;
             report.segments += 1;
-            report.bytes += segment.end();
+            report.bytes += segment.end_offset();
             progress(Progress { done: report.bytes, total });
         }
         Ok((manifest, report))
@@ -265,7 +270,7 @@ impl<'a> StoreCopy<'a> {
     /// # Errors
     /// Returns [`Error::Locked`] if another copy is in progress.
     fn lock(&self) -> Result<Option<Box<dyn DiskLock>>> {
-        match self.disk.lock_directory_of(&self.names.lock()) {
+        match self.disk.lock_directory_of(&self.names.lock_path()) {
             Ok(lock) => Ok(Some(lock)),
             Err(LockError::Held(pid)) => {
                 Err(Error::Locked { path: self.directory.to_owned(), pid })

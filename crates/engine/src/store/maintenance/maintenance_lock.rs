@@ -64,7 +64,7 @@ impl MaintenanceLock {
         let survivors = self.survivors.lock();
         let survivors = survivors.unwrap_or_else(|poisoned| self.clear_poison(poisoned));
         *self.holder() = Some(std::thread::current().id());
-        self.abandoned.count();
+        self.abandoned.add_to_stale_byte_counts();
         MaintenanceGuard { holder: &self.holder, survivors }
     }
 
@@ -77,7 +77,7 @@ impl MaintenanceLock {
             Err(TryLockError::WouldBlock) => return None,
             Err(TryLockError::Poisoned(poisoned)) => self.clear_poison(poisoned),
         };
-        self.abandoned.count();
+        self.abandoned.add_to_stale_byte_counts();
         Some(survivors)
     }
 

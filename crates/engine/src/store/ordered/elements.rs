@@ -69,7 +69,7 @@ impl OrderedView<'_> {
 
     /// Iterates over the records with keys in `from..to`, starting at the given `starting_end` of
     /// the range.
-    pub fn between<'a>(
+    pub fn records_in_range<'a>(
         &'a self,
         (from, to): (&'a [u8], &'a [u8]),
         starting_end: End,
@@ -124,7 +124,7 @@ impl OrderedView<'_> {
         let guard = self.records.guard;
         let location = record.location;
         let segment = self.contents.segment(location, guard);
-        segment.record(guard, location.offset(), |_, record| take(record.key, record.value))
+        segment.with_record(guard, location.offset(), |_, record| take(record.key, record.value))
     }
 
     /// Prefetches the given records, so that their disk reads and cache misses overlap, and returns
@@ -135,7 +135,7 @@ impl OrderedView<'_> {
         records: impl Iterator<Item = &'r IndexedRecord>,
     ) -> Result<RecordBatchReader<'_>> {
         let places: Vec<Location> = records.map(|record| record.location).collect();
-        self.contents.require(&keyspace.state, &places, self.records.guard)?;
+        self.contents.prepare_record_reads(&keyspace.state, &places, self.records.guard)?;
         let mut mapped = MappedRecords::new(&self.contents.segments, self.records.guard);
         places.iter().take(PREFETCH_DISTANCE).for_each(|place| mapped.prefetch_block(*place));
         Ok(RecordBatchReader { view: self, mapped, places: places.into_iter() })

@@ -168,7 +168,9 @@ impl Range {
     /// Returns an owned copy of the next entry from the given end.
     fn copy_next(&mut self, end: End) -> Option<Result<Entry>> {
         let moved = self.step(end);
-        moved.map(|moved| moved.then(|| self.keyspace.contents().copy(self.entry()))).transpose()
+        moved
+            .map(|moved| moved.then(|| self.keyspace.contents().copy_entry(self.entry())))
+            .transpose()
     }
 
     /// Advances to the next entry from the given end. Returns `false` if there is none.
@@ -248,7 +250,7 @@ impl Range {
             let count = self.length.min(left as usize);
             places.clear();
             places.extend((0..count).filter_map(|_| end.step(&mut cursor)));
-            contents.require(&self.keyspace.state, &places, &guard)?;
+            contents.prepare_record_reads(&self.keyspace.state, &places, &guard)?;
             stretch.reserve(places.len());
             for (number, place) in places.iter().enumerate() {
                 if number.is_multiple_of(PREFETCH_GROUP) {
@@ -281,7 +283,7 @@ impl Range {
             && *version == view.version()
         {
             let here = if end == End::Start { ranks.start } else { ranks.end };
-            return Ok((view.cursor(here), ranks.clone()));
+            return Ok((view.cursor_at_rank(here), ranks.clone()));
         }
         let [from, to] = SeekPosition::from_bounds(self.rest.bounds());
         let (here, there) = if end == End::Start { (from, to) } else { (to, from) };
@@ -334,20 +336,21 @@ impl Range {
     ) -> Result<()> {
         let contents = self.keyspace.contents();
         let start = stretch.length();
-        let read = contents.segment(place, guard).record(guard, place.offset(), |_, record| {
-            // Discard anything that a previous attempt copied, because both closures here are
-            // called again after a device error.
-            stretch.truncate(start);
-            if self.is_expired(record.expires_at) {
-                stretch.skip(record.key);
-                return None;
-            }
-            let mut copy = |record: &Record<'_>| {
+        let read =
+            contents.segment(place, guard).with_record(guard, place.offset(), |_, record| {
+                // Discard anything that a previous attempt copied, because both closures here are
+                // called again after a device error.
                 stretch.truncate(start);
-                stretch.copy(record, self.values)
-            };
-            Some(contents.with_value(guard, record, &mut copy))
-        });
+                if self.is_expired(record.expires_at) {
+                    stretch.skip(record.key);
+                    return None;
+                }
+                let mut copy = |record: &Record<'_>| {
+                    stretch.truncate(start);
+                    stretch.copy_record(record, self.values)
+                };
+                Some(contents.with_value(guard, record, &mut copy))
+            });
         match read.and_then(Option::transpose) {
             Ok(Some(Some(entry))) => stretch.push(entry),
             Ok(_) => {}

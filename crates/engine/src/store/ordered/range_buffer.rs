@@ -53,7 +53,7 @@ impl RangeBuffer {
     /// Appends a record's bytes to the buffer. Pass the result to [`push`](RangeBuffer::push) to
     /// add it as an entry.
     #[inline]
-    pub fn copy(&mut self, record: &Record<'_>, values: ValueMode) -> BufferedEntry {
+    pub fn copy_record(&mut self, record: &Record<'_>, values: ValueMode) -> BufferedEntry {
         let start = self.bytes.len();
         self.bytes.extend_from_slice(record.key);
         let middle = self.bytes.len();
@@ -64,7 +64,7 @@ impl RangeBuffer {
         BufferedEntry { start, middle, end: self.bytes.len(), tag, version, expires_at }
     }
 
-    /// Appends a simple record like [`copy`](RangeBuffer::copy), using a single memory copy for its
+    /// Appends a simple record like [`copy_record`](RangeBuffer::copy_record), using a single memory copy for its
     /// key and value.
     #[inline]
     pub fn copy_plain_record(

@@ -48,8 +48,9 @@ impl OrderedView<'_> {
     ) -> Result<Option<T>> {
         let Some(location) = self.tree.nth(rank) else { return Ok(None) };
         let is_shown = |record: &Record<'_>| !self.contents.is_expired(record.expires_at);
-        self.contents
-            .read_if(self.records.guard, location, is_shown, |it| take(EntryRef::from_record(it)))
+        self.contents.read_record_if_wanted(self.records.guard, location, is_shown, |it| {
+            take(EntryRef::from_record(it))
+        })
     }
 }
 
@@ -64,7 +65,7 @@ mod tests {
         for number in 0..1000 {
             keyspace.set(format!("{number:03}"), "").unwrap();
         }
-        let read = keyspace.in_order(|view| {
+        let read = keyspace.with_ordered_view(|view| {
             keyspace.remove("500")?;
             keyspace.set("0005", "")?;
             assert!(
@@ -79,7 +80,7 @@ mod tests {
         });
         assert_eq!(read.unwrap(), None);
         keyspace
-            .in_order(|view| {
+            .with_ordered_view(|view| {
                 assert!(
                     !view.floor_record(b"500")?.unwrap().1
                         && view.floor_record(b"0005")?.unwrap().1
@@ -98,7 +99,7 @@ mod tests {
     fn a_hashed_keyspace_has_no_order() {
         let store = KvStore::in_memory().unwrap();
         assert!(matches!(
-            store.in_order(|view| view.count_elements_before(b"a")),
+            store.with_ordered_view(|view| view.count_elements_before(b"a")),
             Err(Error::WrongKind { .. })
         ));
     }

@@ -65,7 +65,7 @@ impl Export<'_> {
     }
 
     /// Returns the total number of keys to export.
-    pub fn total(&self) -> u64 {
+    pub fn total_keys(&self) -> u64 {
         self.total
     }
 
@@ -73,7 +73,9 @@ impl Export<'_> {
     fn read(&self, place: Location) -> Result<Option<Entry>> {
         let has_passed = |at| self.contents.segments.clock.has_passed(at, self.now);
         let is_live = |record: &Record<'_>| !record.expires_at.is_some_and(has_passed);
-        self.contents.read_if(&pin(), place, is_live, |record| self.contents.entry(record))
+        self.contents.read_record_if_wanted(&pin(), place, is_live, |record| {
+            self.contents.copy_record_to_entry(record)
+        })
     }
 }
 
@@ -112,7 +114,7 @@ mod tests {
         for number in 0..500 {
             store.set(format!("key {number}"), "value").unwrap();
         }
-        let before = disk.calls() as usize;
+        let before = disk.device_call_count() as usize;
         assert_eq!(store.export().unwrap().count(), 500);
         let calls = disk.trace().split_off(before);
         let mut read: Vec<_> = calls.into_iter().map(|call| call.path).collect();

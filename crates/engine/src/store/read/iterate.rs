@@ -82,10 +82,10 @@ pub(in crate::store) enum ValueMode {
 }
 
 impl ValueMode {
-    pub fn entry(self, contents: &StoreContents, record: &Record<'_>) -> Entry {
+    pub fn entry_from_record(self, contents: &StoreContents, record: &Record<'_>) -> Entry {
         match self {
-            ValueMode::Copied => contents.entry(record),
-            ValueMode::Omitted => contents.entry(&Record { value: &[], ..*record }),
+            ValueMode::Copied => contents.copy_record_to_entry(record),
+            ValueMode::Omitted => contents.copy_record_to_entry(&Record { value: &[], ..*record }),
         }
     }
 }
@@ -100,7 +100,7 @@ pub struct Keys(Iter);
 struct TagGroup {
     table: TableNumber,
     /// The index entry of one key in the group, as of when the chunk was loaded.
-    entry: index::Entry,
+    entry: index::HashIndexEntry,
 }
 
 impl From<TagGroup> for Location {
@@ -249,8 +249,8 @@ impl Chunks {
                     let is_wanted = record.key.starts_with(prefix) && !is_known;
                     is_wanted && !contents.is_expired(record.expires_at)
                 };
-                let copy = |record: &Record<'_>| values.entry(contents, record);
-                match contents.read_if(&guard, location, is_shown, copy) {
+                let copy = |record: &Record<'_>| values.entry_from_record(contents, record);
+                match contents.read_record_if_wanted(&guard, location, is_shown, copy) {
                     Ok(entry) => found.extend(entry.map(Ok)),
                     Err(error) if error.is_not_found() => return Err(error),
                     Err(error) => found.push(Err(error)),
@@ -366,7 +366,7 @@ mod tests {
     fn segments_are_read_one_after_the_other() {
         let disk = SimDisk::new();
         let store = store_on(&disk, 500);
-        let before = disk.calls() as usize;
+        let before = disk.device_call_count() as usize;
         assert_eq!(store.iter().count(), 500);
         let calls = disk.trace().split_off(before);
         let mut read: Vec<_> = calls.into_iter().map(|call| call.path).collect();

@@ -82,7 +82,9 @@ impl LogPosition {
         let guard = pin();
         let mut position = self;
         let mut read = 0;
-        while let Some(segment) = contents.segments.from(SegmentId(position.segment)) {
+        while let Some(segment) =
+            contents.segments.first_segment_at_or_after(SegmentId(position.segment))
+        {
             if segment.id.0 != position.segment {
                 position = LogPosition { segment: segment.id.0, offset: 0 };
             }
@@ -93,7 +95,7 @@ impl LogPosition {
                 continue;
             }
             let file = segment.file();
-            let end = segment.end();
+            let end = segment.end_offset();
             while position.offset < end {
                 if read == most {
                     return Ok(WalkStep::At(position));
@@ -121,7 +123,8 @@ impl LogPosition {
                 let location = segment.location(offset);
                 // A successful lookup also shows that the key is not corrupt, because the key's
                 // hash matches the index entry for this location.
-                let Some(mark) = index.mark_at(&guard, contents.hash(key), location) else {
+                let Some(mark) = index.mark_for_location(&guard, contents.hash(key), location)
+                else {
                     continue;
                 };
                 let record = CurrentRecord {

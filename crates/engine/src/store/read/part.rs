@@ -25,12 +25,12 @@ impl StoreContents {
         retry_if_file_missing(|| {
             let mut answer = Ok(false);
             keyspace.index.find(guard, self.hash(key), key, |location| {
-                self.segment(location, guard).part(
+                self.segment(location, guard).read_partial_record(
                     guard,
                     (location.offset(), part),
                     |header, record| {
                         let has_passed = |at| self.segments.clock.has_passed(at, now());
-                        answer = match ValuePointer::of(record) {
+                        answer = match ValuePointer::from_record(record) {
                             _ if record.key != key || record.expires_at.is_some_and(has_passed) => {
                                 Ok(false)
                             }
@@ -58,8 +58,8 @@ impl StoreContents {
     ) -> Result<bool> {
         let owner = self.segments.get_if_referenced(place.segment, guard);
         let is_taken =
-            owner.filter(|owner| place.offset < owner.end()).map_or(Ok(false), |owner| {
-                owner.part(guard, (place.offset, part), |header, old| {
+            owner.filter(|owner| place.offset < owner.end_offset()).map_or(Ok(false), |owner| {
+                owner.read_partial_record(guard, (place.offset, part), |header, old| {
                     let is_it = (old.kind, old.sequence, old.key)
                         == (RecordKind::Set, place.sequence, record.key);
                     is_it.then(|| {

@@ -47,11 +47,11 @@ impl PinnedValue {
         let mut answer = None;
         keyspace.state.index.find(&guard, contents.hash(key), key, |location| {
             let segment = contents.segment(location, &guard);
-            segment.record(&guard, location.offset(), |_, record| {
+            segment.with_record(&guard, location.offset(), |_, record| {
                 if record.key != key {
                     return false;
                 }
-                let place = ValuePointer::of(record);
+                let place = ValuePointer::from_record(record);
                 let mut take = |whole: &Record<'_>| -> Result<PinnedValue> {
                     let (owner, offset) = match place {
                         None => (Some(segment), location.offset()),
@@ -165,13 +165,13 @@ mod tests {
         assert!(first.is_sealed());
         let value = store.get_pinned("long").unwrap().unwrap();
         let length = first.file().length();
-        segments.cut(&first, HEADER_LENGTH).unwrap();
+        segments.truncate_sealed_segment(&first, HEADER_LENGTH).unwrap();
         assert_eq!(first.file().length(), length);
         assert_eq!(*value, [7; LONG]);
         drop(value);
         // Retry, because other tests in this process can delay the truncation.
         let is_truncated = |_| {
-            segments.cut(&first, HEADER_LENGTH).unwrap();
+            segments.truncate_sealed_segment(&first, HEADER_LENGTH).unwrap();
             first.file().length() == HEADER_LENGTH
         };
         assert!((0..20).any(is_truncated));

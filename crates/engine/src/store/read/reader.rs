@@ -81,7 +81,7 @@ impl Reader<'_> {
 
     fn timestamp(&self) -> ClockReading {
         let clock = &self.keyspace.contents().segments.clock;
-        let moment = self.moment.get().unwrap_or_else(|| clock.reading());
+        let moment = self.moment.get().unwrap_or_else(|| clock.current_reading());
         self.moment.set(Some(moment));
         moment
     }
@@ -151,7 +151,7 @@ impl Reader<'_> {
 
     /// Runs `work` with the reader temporarily unpinned, so that memory can be reclaimed. This is
     /// required for work that waits for readers to finish, such as a write to a full disk.
-    pub fn interrupted<R>(&mut self, work: impl FnOnce() -> R) -> R {
+    pub fn run_while_unpinned<R>(&mut self, work: impl FnOnce() -> R) -> R {
         self.guard.run_unpinned(work)
     }
 
@@ -197,7 +197,7 @@ impl Reader<'_> {
         let contents = self.keyspace.contents();
         let mut is_short = false;
         let found = self.keyspace.state.index.find(&self.guard, contents.hash(key), key, |place| {
-            let found = contents.match_key(place, key, &self.guard)?;
+            let found = contents.metadata_if_key_matches(place, key, &self.guard)?;
             is_short = found.is_some_and(|it| {
                 it.kind == crate::record::RecordKind::Set && it.length <= max_record_bytes
             });

@@ -13,7 +13,7 @@
 
 use crate::error::{Error, Result};
 use crate::ids::{Location, UnixMillis, ValueTag};
-use crate::index::{DisplacedEntry, Entry, Index, TableNumber};
+use crate::index::{DisplacedEntry, HashIndexEntry, Index, TableNumber};
 use crate::keyspaces::blind;
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::keyspaces::key_index::KeyIndex;
@@ -132,7 +132,7 @@ impl Keyspace {
         for location in places {
             let segment = contents.segment(location, &guard);
             // Skip a corrupt record here. The error is reported when its key is read.
-            let _ = segment.record(&guard, location.offset(), |_, record| {
+            let _ = segment.with_record(&guard, location.offset(), |_, record| {
                 if let Some(deadline) = record.expires_at
                     && !contents.is_expired(record.expires_at)
                 {
@@ -182,7 +182,9 @@ impl Keyspace {
         let contents = self.contents();
         let is_live = |record: &Record<'_>| !contents.is_expired(record.expires_at);
         contents
-            .read_if(guard, location, is_live, |record| show(EntryRef::from_record(record)))
+            .read_record_if_wanted(guard, location, is_live, |record| {
+                show(EntryRef::from_record(record))
+            })
             .map(drop)
     }
 
@@ -231,7 +233,7 @@ impl Keyspace {
             };
             let Some(location) = location else { continue };
             let segment = self.contents().segment(location, &guard);
-            let key = segment.record(&guard, location.offset(), |_, record| {
+            let key = segment.with_record(&guard, location.offset(), |_, record| {
                 (!self.contents().is_expired(record.expires_at)).then(|| record.key.to_vec())
             })?;
             if key.is_some() {
@@ -281,7 +283,7 @@ fn locations_from(
 
 /// Rounds `count` up so that it does not split a group of entries with the same tag. `entries` must
 /// be sorted by tag.
-fn whole_tags(entries: &[Entry], count: usize) -> usize {
+fn whole_tags(entries: &[HashIndexEntry], count: usize) -> usize {
     debug_assert!(entries.is_sorted_by_key(|entry| entry.tag()));
     let last = entries.get(count - 1).map(|last| last.tag());
     last.map_or(entries.len(), |last| entries.partition_point(|entry| entry.tag() <= last))

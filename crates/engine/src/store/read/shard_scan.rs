@@ -11,7 +11,7 @@
 //!
 //! The log is read once, sequentially, whereas scanning the index would cause a random read for
 //! every record. Records whose header names another shard are skipped without an index lookup. A
-//! scan restricted to some sections with [`within`](ShardScan::within) reads only the parts of the
+//! scan restricted to some sections with [`restrict_to_sections`](ShardScan::restrict_to_sections) reads only the parts of the
 //! log that contain their records.
 //!
 //! A record is reported if the index points to it when the scan reaches it. Compaction may move
@@ -104,7 +104,7 @@ impl ShardScan {
         // than the cutoff. The same is not true of segments written by compaction, which contain
         // copies of older records.
         written.retain(|segment| segment.role == SegmentRole::Log && segment.born < older_than);
-        let written = written.iter().map(|segment| (segment.id, segment.end())).collect();
+        let written = written.iter().map(|segment| (segment.id, segment.end_offset())).collect();
         Ok(ShardScan {
             shards,
             older_than,
@@ -118,7 +118,7 @@ impl ShardScan {
     /// Restricts the scan to the given key sections, so that most other records are skipped without
     /// being read.
     #[must_use]
-    pub fn within(self, sections: Vec<Range<u16>>) -> ShardScan {
+    pub fn restrict_to_sections(self, sections: Vec<Range<u16>>) -> ShardScan {
         ShardScan { sections: Some(sections), ..self }
     }
 
@@ -142,7 +142,7 @@ impl ShardScan {
             Some(remaining) => Remaining { end: end.min(remaining.end), ..remaining },
             None => {
                 let parts = match &self.sections {
-                    Some(_) if sections::extend(segments, &segment, bytes) => {
+                    Some(_) if sections::extend_section_index(segments, &segment, bytes) => {
                         return Ok(ScanStatus::InProgress);
                     }
                     Some(wanted) => sections::ranges_to_scan(segments, &segment, wanted).into(),
@@ -156,7 +156,7 @@ impl ShardScan {
             SegmentScan { contents, segment: &segment, scan: self, wanted: &wanted, guard: &guard };
         let reached = match part.visit(&remaining.next(bytes), remaining.end, &mut show) {
             // Compaction removed the segment concurrently, after moving its live records elsewhere.
-            Err(Error::Io { .. }) if segments.by_id(segment.id).is_none() => end,
+            Err(Error::Io { .. }) if segments.get_by_id(segment.id).is_none() => end,
             reached => reached?,
         };
         remaining.advance(reached);
@@ -170,9 +170,9 @@ impl ShardScan {
     fn next_part(&self, contents: &StoreContents) -> Option<(Arc<Segment>, u64, u64)> {
         contents.segments.all().into_iter().find_map(|segment| {
             let end = match segment.role {
-                SegmentRole::Survivors => segment.end(),
+                SegmentRole::Survivors => segment.end_offset(),
                 // Compaction may have truncated the segment since the scan began.
-                SegmentRole::Log => segment.end().min(*self.written.get(&segment.id)?),
+                SegmentRole::Log => segment.end_offset().min(*self.written.get(&segment.id)?),
             };
             let from = self.visited.get(&segment.id).copied().unwrap_or(HEADER_LENGTH);
             (from < end).then_some((segment, from, end))

@@ -81,7 +81,7 @@ impl HashedSnapshotIter {
 
     /// Restricts iteration to the given key sections, so that most other keys are skipped without
     /// being read.
-    pub fn within(self, sections: Range<u16>) -> HashedSnapshotIter {
+    pub fn restrict_to_sections(self, sections: Range<u16>) -> HashedSnapshotIter {
         HashedSnapshotIter { sections: Some(sections), ..self }
     }
 
@@ -144,7 +144,7 @@ impl HashedSnapshotIter {
             let guard = pin();
             self.snapshot.check_still_valid()?;
             let segment = self.snapshot.contents().segment(location, &guard);
-            let read = segment.record(&guard, location.offset(), |_, record| take(record));
+            let read = segment.with_record(&guard, location.offset(), |_, record| take(record));
             self.snapshot.check_still_valid()?;
             read
         })
@@ -167,7 +167,8 @@ impl HashedSnapshotIter {
             if self.snapshot.is_expired(record.expires_at) {
                 return Ok(None);
             }
-            let mut copy = |record: &Record<'_>| Found::Entry(values.entry(contents, record));
+            let mut copy =
+                |record: &Record<'_>| Found::Entry(values.entry_from_record(contents, record));
             contents.with_value(&guard, record, &mut copy)
         });
         found.flatten()
@@ -179,7 +180,8 @@ impl HashedSnapshotIter {
         }
         let contents = self.snapshot.contents();
         let values = self.values;
-        self.snapshot.read(&self.keyspace, key, &mut |record| values.entry(contents, record))
+        self.snapshot
+            .read(&self.keyspace, key, &mut |record| values.entry_from_record(contents, record))
     }
 
     /// Performs one step of the iteration. Returns `None` if that step produced no entry.

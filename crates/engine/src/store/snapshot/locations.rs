@@ -23,7 +23,7 @@ impl Snapshot {
         failed.extend(self.verify_displaced(former).err());
         match (&former.version, &former.state.index) {
             (IndexSnapshot::Ordered(kept), KeyIndex::Ordered(tree)) => {
-                locations.extend(tree.view_retained_version(kept, &pin()).cursor(0));
+                locations.extend(tree.view_retained_version(kept, &pin()).cursor_at_rank(0));
             }
             (IndexSnapshot::Hashed(start), KeyIndex::Hashed(index)) => {
                 for table in index.tables() {
@@ -78,7 +78,7 @@ impl Snapshot {
         let guard = pin();
         self.check_still_valid()?;
         let segment = self.contents().segment(record, &guard);
-        let key = segment.record(&guard, record.offset(), |_, record| record.key.to_vec());
+        let key = segment.with_record(&guard, record.offset(), |_, record| record.key.to_vec());
         self.locate(former, &key?, &guard)
     }
 }

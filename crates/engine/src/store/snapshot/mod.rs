@@ -129,7 +129,7 @@ impl Snapshot {
         // Register the snapshot before reading the indexes, so that no segment they refer to can be
         // deleted.
         let snapshots = &contents.segments.snapshots;
-        let number = snapshots.begin(contents.segments.disk.monotonic());
+        let number = snapshots.register_snapshot(contents.segments.disk.monotonic());
         let guard = pin();
         let locked = contents.keyspaces.lock_all(&guard);
         let former = |(state, lock): &(&Arc<KeyspaceState>, IndexLock<'_>)| KeyspaceSnapshot {
@@ -137,7 +137,9 @@ impl Snapshot {
             len: state.index.len(),
             restored: state.index.exact_len().is_none().then(|| state.index.restored_entry_count()),
             version: match (lock, &state.index) {
-                (_, KeyIndex::Ordered(tree)) => IndexSnapshot::Ordered(tree.keep()),
+                (_, KeyIndex::Ordered(tree)) => {
+                    IndexSnapshot::Ordered(tree.retain_current_version())
+                }
                 (IndexLock::Hashed(index), _) => {
                     IndexSnapshot::Hashed(index.begin_snapshot(number, &snapshots.limits))
                 }
@@ -155,7 +157,7 @@ impl Snapshot {
 impl Drop for SnapshotState {
     fn drop(&mut self) {
         let contents = &self.open.core.contents;
-        contents.segments.snapshots.end(self.number);
+        contents.segments.snapshots.unregister(self.number);
         for KeyspaceSnapshot { state, version, .. } in &self.keyspaces {
             match (version, &state.index) {
                 (IndexSnapshot::Ordered(kept), KeyIndex::Ordered(tree)) => tree.release(kept),
@@ -181,7 +183,9 @@ impl Snapshot {
 
     /// Returns the value of `key` in this snapshot, together with its version and expiry time.
     pub fn get_entry(&self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<Option<Entry>> {
-        self.read(keyspace, key.as_ref(), &mut |record| self.contents().entry(record))
+        self.read(keyspace, key.as_ref(), &mut |record| {
+            self.contents().copy_record_to_entry(record)
+        })
     }
 
     /// Returns whether `key` exists in this snapshot.
@@ -244,7 +248,7 @@ impl Snapshot {
     pub fn iter_sections(&self, keyspace: &Keyspace, sections: std::ops::Range<u16>) -> Iter {
         match keyspace.kind() {
             KeyspaceKind::Hashed => {
-                HashedSnapshotIter::new(self, keyspace, b"").within(sections).into()
+                HashedSnapshotIter::new(self, keyspace, b"").restrict_to_sections(sections).into()
             }
             KeyspaceKind::Ordered => self.iter(keyspace),
         }
@@ -285,7 +289,7 @@ impl Snapshot {
     fn verify_displaced(&self, former: &KeyspaceSnapshot) -> Result<()> {
         if former.restored.is_some() {
             self.check_still_valid()?;
-            blind::verify_keyspace(&self.contents().segments, &former.state)?;
+            blind::verify_keyspace_blind_writes(&self.contents().segments, &former.state)?;
         }
         Ok(())
     }
@@ -317,7 +321,9 @@ impl Snapshot {
         retry_if_file_missing(|| {
             let guard = pin();
             self.check_still_valid()?;
-            let read = self.read_at(location, &guard, &mut |record| self.contents().entry(record));
+            let read = self.read_at(location, &guard, &mut |record| {
+                self.contents().copy_record_to_entry(record)
+            });
             self.check_still_valid()?;
             read
         })
@@ -385,7 +391,8 @@ impl Snapshot {
         guard: &Guard,
     ) -> Result<Option<Location>> {
         let contents = self.contents();
-        let is_of_key = |location| Ok(contents.match_key(location, key, guard)?.is_some());
+        let is_of_key =
+            |location| Ok(contents.metadata_if_key_matches(location, key, guard)?.is_some());
         match (&former.version, &former.state.index) {
             (IndexSnapshot::Ordered(kept), KeyIndex::Ordered(tree)) => {
                 find_in_ordered_index(&tree.view_retained_version(kept, guard), key, is_of_key)
@@ -407,7 +414,7 @@ impl Snapshot {
     ) -> Result<Option<R>> {
         let contents = self.contents();
         let segment = contents.segment(location, guard);
-        let read = segment.record(guard, location.offset(), |_, record| {
+        let read = segment.with_record(guard, location.offset(), |_, record| {
             let is_there = !self.is_expired(record.expires_at);
             is_there.then(|| contents.with_value(guard, record, take))
         })?;

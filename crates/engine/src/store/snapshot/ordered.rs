@@ -47,12 +47,12 @@ impl Snapshot {
         key.map_or(Ok(None), |key| self.range(keyspace, key..).entry_at_end(End::Start))
     }
 
-    /// Calls `read` with the snapshot's view of an ordered keyspace, like [`Keyspace::in_order`].
+    /// Calls `read` with the snapshot's view of an ordered keyspace, like [`Keyspace::with_ordered_view`].
     ///
     /// # Errors
     /// In addition to the usual read errors, returns any error from `read`.
     #[cfg(feature = "server")]
-    pub fn in_order<T>(
+    pub fn with_ordered_view<T>(
         &self,
         keyspace: &Keyspace,
         mut read: impl FnMut(&OrderedView<'_>) -> Result<T>,

@@ -106,7 +106,7 @@ impl Snapshot {
                 let view = tree.view_retained_version(kept, &guard);
                 left.end = left.end.min(view.len());
                 let count = left.end.saturating_sub(left.start).min(size as u64);
-                chunk.extend(view.cursor(left.start).take(count as usize));
+                chunk.extend(view.cursor_at_rank(left.start).take(count as usize));
                 left.start += count;
             }
             (IndexSnapshot::Hashed(start), KeyIndex::Hashed(index)) => {

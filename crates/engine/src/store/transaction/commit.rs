@@ -25,7 +25,7 @@ pub(super) struct LogFingerprint {
 }
 
 impl LogFingerprint {
-    pub fn of(appender: &Appender) -> LogFingerprint {
+    pub fn from_appender(appender: &Appender) -> LogFingerprint {
         LogFingerprint { appended: appender.appended, keyspace_changes: appender.keyspace_changes }
     }
 }
@@ -138,7 +138,7 @@ impl Transaction {
     /// Returns whether this attempt has exclusive write access and nothing has been written since
     /// it began.
     fn is_undisturbed(&self, appender: &Appender) -> bool {
-        self.log_state == Some(LogFingerprint::of(appender))
+        self.log_state == Some(LogFingerprint::from_appender(appender))
     }
 
     /// Finishes a transaction that made no writes or range reads, by checking that its reads are

@@ -260,7 +260,7 @@ impl Transaction {
             // transaction ends.
             ReadMode::Snapshot if turn.is_some() => {
                 let appender = store.core().log_end.lock();
-                log_state = Some(LogFingerprint::of(&appender));
+                log_state = Some(LogFingerprint::from_appender(&appender));
                 (store.snapshot()?, appender.in_flight.clone())
             }
             ReadMode::Snapshot => snapshot_with_in_flight(store)?,
@@ -272,7 +272,7 @@ impl Transaction {
         if source == ReadMode::Newest && last >= first_unapplied {
             let appender = store.core().log_end.lock();
             (last, newer_than_snapshot) =
-                (segments.last_sequence(), Some(LogFingerprint::of(&appender)));
+                (segments.last_sequence(), Some(LogFingerprint::from_appender(&appender)));
         }
         Ok(Transaction {
             snapshot,
@@ -332,7 +332,8 @@ impl Transaction {
                 // A write to the key may have been in flight when the transaction began, and the
                 // key may have been removed since then. We cannot detect that directly, so fall
                 // back to the snapshot if the log has changed at all.
-                let has_changed = |then| then != LogFingerprint::of(&core.log_end.lock());
+                let has_changed =
+                    |then| then != LogFingerprint::from_appender(&core.log_end.lock());
                 if self.newer_than_snapshot.is_some_and(has_changed) {
                     self.switch_to_snapshot()?;
                 }

@@ -138,7 +138,7 @@ impl Overlay {
     pub fn begin_scan(&mut self, range: KeySpan, in_flight: &InFlightWrites) -> usize {
         let number = self.scans.len();
         if number == 0 {
-            for (key, effect) in in_flight.of(self.keyspace.number()) {
+            for (key, effect) in in_flight.iter_keyspace(self.keyspace.number()) {
                 let version = Version { from_scan: 0, write: OverlayWrite::InFlight(effect) };
                 self.writes.entry(key.to_vec()).or_insert_with(|| vec![version]);
             }

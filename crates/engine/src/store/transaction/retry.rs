@@ -11,7 +11,7 @@ use super::commit::LogFingerprint;
 use super::{ReadMode, Transaction};
 use crate::error::{Error, Result};
 use crate::store::KvStore;
-use crate::store::transaction::turns::ExclusiveAccessRetry;
+use crate::store::transaction::turns::ExclusiveAccessRetryState;
 
 const OPTIMISTIC_ATTEMPTS: u32 = 3;
 /// Maximum number of attempts per transaction. A transaction can reach this limit only by
@@ -29,7 +29,7 @@ struct RetryState<'a> {
     count: u32,
     source: ReadMode,
     ended_snapshots: u32,
-    contender: ExclusiveAccessRetry<'a>,
+    contender: ExclusiveAccessRetryState<'a>,
     /// The state of the log when the previous attempt began, if that attempt had exclusive write
     /// access.
     log_state: Option<LogFingerprint>,
@@ -60,7 +60,7 @@ impl RetryState<'_> {
             count: 0,
             source: ReadMode::Newest,
             ended_snapshots: 0,
-            contender: ExclusiveAccessRetry::new(
+            contender: ExclusiveAccessRetryState::new(
                 &store.core().writer.turns,
                 &*store.core().options.disk,
             ),

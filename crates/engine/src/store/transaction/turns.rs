@@ -166,7 +166,7 @@ impl Drop for ExclusiveWriteGuard<'_> {
 
 /// The retry state of a closure that may need exclusive write access. How long the closure may hold
 /// that access depends on the duration of its longest attempt so far.
-pub struct ExclusiveAccessRetry<'a> {
+pub struct ExclusiveAccessRetryState<'a> {
     turns: &'a WriteAdmission,
     clock: &'a dyn Disk,
     /// The guard for exclusive write access, if it is currently held. The caller releases the guard
@@ -178,9 +178,12 @@ pub struct ExclusiveAccessRetry<'a> {
     longest: Duration,
 }
 
-impl<'a> ExclusiveAccessRetry<'a> {
-    pub fn new(admission: &'a WriteAdmission, clock: &'a dyn Disk) -> ExclusiveAccessRetry<'a> {
-        ExclusiveAccessRetry {
+impl<'a> ExclusiveAccessRetryState<'a> {
+    pub fn new(
+        admission: &'a WriteAdmission,
+        clock: &'a dyn Disk,
+    ) -> ExclusiveAccessRetryState<'a> {
+        ExclusiveAccessRetryState {
             turns: admission,
             clock,
             turn: None,

@@ -12,7 +12,7 @@ impl Keyspace {
     /// Returns the recorded key and value types, if any. They are preserved when the keyspace is
     /// cleared or renamed.
     pub fn types(&self) -> Option<KeyspaceTypes> {
-        self.contents().segments.keyspaces(|catalog| catalog.types(self.number()))
+        self.contents().segments.with_catalog(|catalog| catalog.types(self.number()))
     }
 
     /// Checks that the recorded types match `expected`. If none are recorded and the store is

@@ -18,7 +18,7 @@ use crate::index::{
 };
 use crate::keyspaces::key_index::{IndexLock, KeyIndex};
 use crate::keyspaces::{KeyspaceState, blind};
-use crate::log::commit::Change;
+use crate::log::commit::RecordIndexUpdate;
 use crate::log::keys::LogKeyReader;
 use crate::ordered::{Batch, PathHint};
 use crate::reclaim::Guard;
@@ -40,7 +40,7 @@ impl StoreContents {
     /// against further writes, because the log contains records that are missing from the index.
     pub fn apply<'a>(
         &self,
-        changes: impl Iterator<Item = (&'a [u8], Change)> + Clone,
+        changes: impl Iterator<Item = (&'a [u8], RecordIndexUpdate)> + Clone,
         guard: &Guard,
     ) -> Result<()> {
         self.try_apply(changes, guard).map_err(|error| {
@@ -58,7 +58,7 @@ impl StoreContents {
     /// read.
     pub fn try_apply<'a>(
         &self,
-        mut changes: impl Iterator<Item = (&'a [u8], Change)> + Clone,
+        mut changes: impl Iterator<Item = (&'a [u8], RecordIndexUpdate)> + Clone,
         guard: &Guard,
     ) -> Result<()> {
         let superseded = find_superseded_changes(changes.clone());
@@ -113,7 +113,7 @@ impl StoreContents {
         Ok(())
     }
 
-    fn apply_one(&self, key: &[u8], change: &Change, guard: &Guard) -> Result<()> {
+    fn apply_one(&self, key: &[u8], change: &RecordIndexUpdate, guard: &Guard) -> Result<()> {
         let Some(keyspace) = self.keyspaces.get(change.keyspace, guard) else {
             self.count(change, Replaced::Superseded, guard);
             return Ok(());
@@ -140,11 +140,11 @@ impl StoreContents {
                     );
                 }
                 report(replaced);
-                replaced.entry_change(change).into_iter().for_each(|it| index.change(it));
+                replaced.entry_change(change).into_iter().for_each(|it| index.apply_change(it));
                 self.count(change, replaced, guard);
             }
             KeyIndex::Ordered(tree) => {
-                let mut batch = tree.batch();
+                let mut batch = tree.begin_batch();
                 let replaced = self.replace_in_order(keyspace, &mut batch, key, change, guard)?;
                 report(replaced);
                 batch.commit();
@@ -157,7 +157,7 @@ impl StoreContents {
     /// Locks the index of every keyspace that `changes` touches and that still exists.
     fn lock_indexes<'g>(
         &'g self,
-        changes: impl Iterator<Item = Change>,
+        changes: impl Iterator<Item = RecordIndexUpdate>,
         guard: &'g Guard,
     ) -> Vec<LockedIndex<'g>> {
         let mut numbers: Vec<_> = changes.map(|change| change.keyspace).collect();
@@ -176,7 +176,7 @@ impl StoreContents {
         &self,
         LockedIndex { keyspace, index, changes }: &mut LockedIndex<'_>,
         key: &[u8],
-        change: &Change,
+        change: &RecordIndexUpdate,
         guard: &Guard,
     ) -> Result<Replaced> {
         match index {
@@ -195,7 +195,7 @@ impl StoreContents {
         keyspace: &KeyspaceState,
         batch: &mut Batch<'_>,
         key: &[u8],
-        change: &Change,
+        change: &RecordIndexUpdate,
         guard: &Guard,
     ) -> Result<Replaced> {
         if keyspace.is_removed(key, change.sequence) {
@@ -217,7 +217,7 @@ impl StoreContents {
             None => Replaced::Record(None),
             Some(old) if old == change.location => Replaced::Itself,
             Some(old) => {
-                let found = self.match_key(old, key, guard)?;
+                let found = self.metadata_if_key_matches(old, key, guard)?;
                 Replaced::Record(found.map(|found| (old, found.length)))
             }
         })
@@ -230,7 +230,7 @@ impl StoreContents {
         keyspace: &KeyspaceState,
         index: &mut IndexWriter<'_>,
         key: &[u8],
-        change: &Change,
+        change: &RecordIndexUpdate,
         guard: &Guard,
     ) -> Result<Replaced> {
         if keyspace.is_removed(key, change.sequence) {
@@ -265,7 +265,7 @@ impl StoreContents {
     }
 
     /// Accounts for the bytes that a change makes stale. Called after the index has been updated.
-    fn count(&self, change: &Change, replaced: Replaced, guard: &Guard) {
+    fn count(&self, change: &RecordIndexUpdate, replaced: Replaced, guard: &Guard) {
         let segment = self.segment(change.location, guard);
         match replaced {
             Replaced::Itself => return,
@@ -283,7 +283,7 @@ impl StoreContents {
 
 /// Applies a change without reading the key's previous record, using the location from an earlier
 /// lookup. Returns `false` if that location is unknown or the record has moved.
-fn replace_known(batch: &mut Batch<'_>, key: &[u8], change: &Change) -> bool {
+fn replace_known(batch: &mut Batch<'_>, key: &[u8], change: &RecordIndexUpdate) -> bool {
     match change.old {
         // A location cannot be reused while this thread holds an epoch pin, so if it is still in
         // the index, it belongs to the same key.
@@ -320,11 +320,11 @@ struct LockedIndex<'a> {
 }
 
 impl LockedIndex<'_> {
-    fn is_of(&self, change: &Change) -> bool {
+    fn is_of(&self, change: &RecordIndexUpdate) -> bool {
         self.keyspace.number == change.keyspace
     }
 
-    fn prefetch(&self, change: &Change) {
+    fn prefetch(&self, change: &RecordIndexUpdate) {
         if let IndexLock::Ordered(batch) = &self.index
             && self.is_of(change)
         {
@@ -349,7 +349,7 @@ enum Replaced {
 }
 
 impl Replaced {
-    fn replacement(self, change: &Change) -> Replacement {
+    fn replacement(self, change: &RecordIndexUpdate) -> Replacement {
         let old = match self {
             Replaced::Superseded | Replaced::Itself => return (None, None),
             Replaced::Record(old) => old.map(|(old, _)| old),
@@ -365,7 +365,7 @@ impl Replaced {
         (old, new)
     }
 
-    fn entry_change(self, change: &Change) -> Option<EntryChange> {
+    fn entry_change(self, change: &RecordIndexUpdate) -> Option<EntryChange> {
         let (old, new) = self.replacement(change);
         let changes_something = old.is_some() || new.is_some();
         changes_something.then_some(EntryChange { hash: change.hash, old, new })

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::error::Result;
 use crate::ids::{Sequence, UnixMillis, ValueTag};
 use crate::log::{Operation, WriteEffect};
-use crate::store::transaction::turns::ExclusiveAccessRetry;
+use crate::store::transaction::turns::ExclusiveAccessRetryState;
 use crate::store::write::comparison::{CachedComparison, ConditionResult};
 use crate::store::write::newest::{CurrentValue, WriteDecision};
 use crate::store::{Entry, Keyspace};
@@ -237,7 +237,8 @@ impl Keyspace {
         let writer = &self.core().writer;
         let keyspace = self.number();
         let key = key.as_ref();
-        let mut contender = ExclusiveAccessRetry::new(&writer.turns, &*self.core().options.disk);
+        let mut contender =
+            ExclusiveAccessRetryState::new(&writer.turns, &*self.core().options.disk);
         let mut runs = 0;
         loop {
             runs += 1;

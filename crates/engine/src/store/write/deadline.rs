@@ -31,7 +31,7 @@ use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Location, Sequence, ShardId, UnixMillis, ValueTag};
 use crate::limits::LONG_VALUE;
 use crate::log::append::Appendable;
-use crate::log::commit::Change;
+use crate::log::commit::RecordIndexUpdate;
 use crate::log::reserve::SpaceClaim;
 use crate::log::segments::ValueHoldGuard;
 use crate::log::{Operation, Segment, WriteEffect};
@@ -215,7 +215,7 @@ impl BatchWriter {
         // The value must become durable before the pointer to it. The log is synced in order, but
         // compaction output is synced only when its segment is complete.
         let is_synced_before =
-            owner.role == SegmentRole::Log || place.offset + place.length <= owner.synced();
+            owner.role == SegmentRole::Log || place.offset + place.length <= owner.synced_offset();
         if !is_synced_before || !owner.has_value(guard, place.offset, value) {
             return None;
         }
@@ -224,7 +224,7 @@ impl BatchWriter {
         let index = self.contents.keyspace(operation.keyspace, guard).ok()?.index.lock();
         index
             .contains(hash, operation.key, location)
-            .then(|| self.contents.segments.acquire_value_hold(owner, place))
+            .then(|| self.contents.segments.prevent_value_relocation(owner, place))
     }
 }
 
@@ -241,7 +241,7 @@ impl StoreContents {
         record: &Record<'_>,
         take: &mut impl FnMut(&Record<'_>) -> R,
     ) -> Result<Option<R>> {
-        match ValuePointer::of(record) {
+        match ValuePointer::from_record(record) {
             None => Ok(Some(take(record))),
             Some(place) => {
                 let mut taken = None;
@@ -260,7 +260,7 @@ impl StoreContents {
         take: &mut dyn FnMut(&Record<'_>),
     ) -> Result<()> {
         let lost = || {
-            let path = self.segments.names.segment(place.segment);
+            let path = self.segments.names.segment_path(place.segment);
             Error::corrupt(
                 &path,
                 place.offset,
@@ -269,12 +269,12 @@ impl StoreContents {
         };
         // Compaction may have removed the segment, or truncated the part that held the value.
         let segment = self.segments.get_if_referenced(place.segment, guard);
-        let segment = match segment.filter(|segment| place.offset < segment.end()) {
+        let segment = match segment.filter(|segment| place.offset < segment.end_offset()) {
             Some(segment) => segment,
             None if record.expires_at.is_some() => return Ok(()),
             None => return Err(lost()),
         };
-        let taken = segment.record(guard, place.offset, |_, old| {
+        let taken = segment.with_record(guard, place.offset, |_, old| {
             let is_it = (old.kind, old.sequence) == (RecordKind::Set, place.sequence);
             let is_it = is_it && old.key == record.key;
             is_it.then(|| take(&Record { kind: RecordKind::Set, value: old.value, ..*record }))
@@ -292,7 +292,7 @@ impl StoreContents {
         {
             return None;
         }
-        segment.record(guard, offset, |_, record| ValuePointer::of(record)).ok()?
+        segment.with_record(guard, offset, |_, record| ValuePointer::from_record(record)).ok()?
     }
 
     /// Follows the record at `location` to its separately stored value, and counts that value as
@@ -312,7 +312,7 @@ impl StoreContents {
     pub fn mark_replaced_record_stale(
         &self,
         guard: &Guard,
-        change: &Change,
+        change: &RecordIndexUpdate,
         (old, length): (Location, u64),
     ) {
         let segment = self.segment(old, guard);
@@ -347,7 +347,7 @@ impl StoreContents {
                 return None;
             }
             let owner = self.segment(location, &guard);
-            let key = owner.record(&guard, location.offset(), |_, record| {
+            let key = owner.with_record(&guard, location.offset(), |_, record| {
                 (record.keyspace, record.key.to_vec())
             });
             let (keyspace, key) = key.ok()?;
@@ -383,8 +383,9 @@ impl StoreContents {
         if header.kind() != RecordKind::Deadline && header.value_length() != ValuePointer::LENGTH {
             return Ok(None);
         }
-        owner.record(&guard, offset, |_, deadline| {
-            let refers = ValuePointer::of(deadline)?.points_to(segment.id, location.offset());
+        owner.with_record(&guard, offset, |_, deadline| {
+            let refers =
+                ValuePointer::from_record(deadline)?.points_to(segment.id, location.offset());
             refers.then_some(DeadlineRecordInfo {
                 location: newer,
                 length,
@@ -407,7 +408,7 @@ impl DeadlineRecordInfo {
         let end = self.location.offset() + self.length;
         // A record in compaction output needs no sync, because compaction copies only synced
         // records.
-        if segment.role == SegmentRole::Survivors || segment.synced() >= end {
+        if segment.role == SegmentRole::Survivors || segment.synced_offset() >= end {
             return Ok(());
         }
         drop(guard);
@@ -616,7 +617,7 @@ mod tests {
         disk.flip_bit(&segment.path, place as u64 + 7, 0);
         let mut scrub = store.begin_scrub().unwrap();
         let mut found = Vec::new();
-        while scrub.left() > 0 {
+        while scrub.remaining_bytes() > 0 {
             store.scrub(&mut scrub, 1 << 20, |place| found.push(place)).unwrap();
         }
         assert_eq!(found.len(), 1);

@@ -35,7 +35,7 @@ pub struct Committer {
 
 /// The kind of thread that leads a commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CommitLeader {
+pub enum CommitLeaderKind {
     /// A writer that is waiting for its own batch to commit.
     Waiting,
     /// A thread that is not waiting for a batch of its own.
@@ -101,7 +101,7 @@ impl Committer {
     pub(in crate::store) fn add(&self, appender: &mut Appender, batch: UnsyncedBatch) {
         let pending = &mut appender.gathered.pending;
         pending.push(batch);
-        self.gathering.record_arrival(pending.len());
+        self.gathering.record_pending_batch_count(pending.len());
     }
 
     /// Waits until the batches that were added so far are committed.
@@ -136,12 +136,12 @@ impl Committer {
         let group = Arc::clone(&appender.gathered.group);
         drop(appender);
         if leads {
-            self.commit_as_leader(CommitLeader::Waiting);
+            self.commit_as_leader(CommitLeaderKind::Waiting);
         }
         let outcome = loop {
             match group.wait() {
                 WakeupReason::Done(outcome) => break outcome,
-                WakeupReason::Lead => self.commit_as_leader(CommitLeader::Waiting),
+                WakeupReason::Lead => self.commit_as_leader(CommitLeaderKind::Waiting),
             }
         };
         self.syncer.run_post_write_maintenance();
@@ -159,14 +159,14 @@ impl Committer {
             return self.signals.wake_committer();
         }
         drop(appender);
-        self.commit_as_leader(CommitLeader::Free);
+        self.commit_as_leader(CommitLeaderKind::Free);
         self.syncer.run_post_write_maintenance();
     }
 
     /// Commits pending batches as the leader of the group commit. If the caller is a writer that is
     /// waiting for its own batch, it commits only the group containing that batch, and then passes
     /// the leader role on. Any other caller continues until no batches are pending.
-    pub fn commit_as_leader(&self, leader: CommitLeader) {
+    pub fn commit_as_leader(&self, leader: CommitLeaderKind) {
         let _guard = PanicGuard::new(self);
         loop {
             let (mut gathered, outcome) = self.commit_group();
@@ -188,7 +188,7 @@ impl Committer {
             if !matches!(next, Next::Continue) {
                 return;
             }
-            if leader == CommitLeader::Free && self.maintenance == Maintenance::Background {
+            if leader == CommitLeaderKind::Free && self.maintenance == Maintenance::Background {
                 // This loop can run for a long time, so do the commit thread's periodic upkeep here
                 // as well.
                 self.syncer.preallocate_and_seal();
@@ -203,7 +203,7 @@ impl Committer {
         let syncing = self.syncer.lock();
         let mut appender = self.log_end.lock();
         let gathered = std::mem::take(&mut appender.gathered);
-        self.gathering.record_arrival(0);
+        self.gathering.record_pending_batch_count(0);
         let targets = segments_to_sync(&appender);
         drop(appender);
         let begun = clock.monotonic();
@@ -225,7 +225,7 @@ impl Committer {
         &self,
         group: &[UnsyncedBatch],
         outcome: &Result<()>,
-        leader: CommitLeader,
+        leader: CommitLeaderKind,
     ) -> Next {
         let mut appender = self.log_end.lock();
         if outcome.is_ok() {
@@ -239,11 +239,11 @@ impl Committer {
             return Next::Nobody;
         }
         match (leader, self.maintenance) {
-            (CommitLeader::Free, Maintenance::Background) => Next::Continue,
+            (CommitLeaderKind::Free, Maintenance::Background) => Next::Continue,
             _ if appender.gathered.has_waiting_thread() => {
                 Next::Waiting(Arc::clone(&appender.gathered.group))
             }
-            (CommitLeader::Waiting, Maintenance::Background)
+            (CommitLeaderKind::Waiting, Maintenance::Background)
                 if self.contents.check_open().is_ok() =>
             {
                 self.signals.wake_committer();

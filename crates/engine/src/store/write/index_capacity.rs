@@ -20,7 +20,7 @@ impl StoreContents {
     /// # Errors
     /// Returns [`Error::NoKeyspace`] or [`Error::KeyspaceFull`] if a check fails, or any error from
     /// `is_new`.
-    pub fn check_indexes<'o>(
+    pub fn check_keyspaces_and_capacity<'o>(
         &self,
         operations: impl ExactSizeIterator<Item = Operation<'o>> + Clone,
         is_new: impl Fn(usize, Operation<'o>) -> Result<bool>,
@@ -69,7 +69,7 @@ impl StoreContents {
             let found = retry_if_file_missing(|| self.find(&guard, keyspace, self.hash(key), key))?;
             Ok(found.is_none())
         };
-        self.check_indexes(operations, is_new, |_| 0)
+        self.check_keyspaces_and_capacity(operations, is_new, |_| 0)
     }
 }
 

@@ -94,10 +94,10 @@ impl<'a> LatestState<'a> {
     /// verified before the record is treated as expired, because a flipped bit could otherwise make
     /// an existing key appear to be missing.
     fn match_key(&self, location: Location, key: &[u8]) -> Result<Option<MatchedRecord>> {
-        match self.contents.match_key(location, key, &self.guard)? {
+        match self.contents.metadata_if_key_matches(location, key, &self.guard)? {
             Some(found) if self.contents.is_expired(found.expires_at) => {
                 let segment = self.contents.segment(location, &self.guard);
-                segment.match_key_verified(&self.guard, location.offset(), key)
+                segment.verified_metadata_if_key_matches(&self.guard, location.offset(), key)
             }
             found => Ok(found),
         }
@@ -247,7 +247,9 @@ impl BatchWriter {
         // Load the record into memory first, so that the lookup under the appender lock does not
         // make writers wait for the disk.
         self.contents.read(keyspace, key, |_| ())?;
-        self.read_newest_record(keyspace.number, key, |record| self.contents.entry(record))
+        self.read_newest_record(keyspace.number, key, |record| {
+            self.contents.copy_record_to_entry(record)
+        })
     }
 
     /// Calls `take` with the newest record for `key`, which may not be durable yet. The appender
@@ -283,7 +285,7 @@ fn read_current<R>(
     mut take: impl FnMut(&Record<'_>) -> R,
 ) -> Result<Option<R>> {
     let location = current.location;
-    contents.segment(location, guard).record(guard, location.offset(), |_, record| {
+    contents.segment(location, guard).with_record(guard, location.offset(), |_, record| {
         contents.with_value(guard, record, &mut take)
     })?
 }

@@ -158,7 +158,7 @@ fn confirm(
 ) -> Result<PreviousRecord> {
     let mut length = 0;
     let location = find_matching_candidate(search.candidate_locations(), |location| {
-        let found = contents.match_key(location, key, guard)?;
+        let found = contents.metadata_if_key_matches(location, key, guard)?;
         length = found.map_or(0, |found| found.length);
         Ok::<_, crate::Error>(found.is_some())
     })?;

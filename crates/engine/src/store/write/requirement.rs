@@ -255,7 +255,9 @@ impl BatchWriter {
         let Some(CurrentValue { sequence, .. }) = current else {
             return Ok(Some(Error::Mismatch { key: key.to_vec(), current: None }));
         };
-        let entry = self.read_newest_record(keyspace, key, |record| self.contents.entry(record))?;
+        let entry = self.read_newest_record(keyspace, key, |record| {
+            self.contents.copy_record_to_entry(record)
+        })?;
         let entry = entry.filter(|entry| entry.version == sequence);
         Ok(entry.map(|entry| Error::Mismatch { key: key.to_vec(), current: Some(Box::new(entry)) }))
     }

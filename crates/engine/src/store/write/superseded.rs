@@ -3,17 +3,17 @@
 
 use crate::ids::KeyspaceNumber;
 use crate::index::{KeyHash, Tag};
-use crate::log::commit::Change;
+use crate::log::commit::RecordIndexUpdate;
 
 /// Returns, for each change, whether a later change to the same key overrides it. Returns an empty
 /// vector for fewer than two changes.
 pub fn find_superseded_changes<'a>(
-    changes: impl Iterator<Item = (&'a [u8], Change)> + Clone,
+    changes: impl Iterator<Item = (&'a [u8], RecordIndexUpdate)> + Clone,
 ) -> Vec<bool> {
     if changes.clone().nth(1).is_none() {
         return Vec::new();
     }
-    let key = |(key, change): (&'a [u8], Change)| (change.hash, change.keyspace, key);
+    let key = |(key, change): (&'a [u8], RecordIndexUpdate)| (change.hash, change.keyspace, key);
     let keys: Vec<(KeyHash, KeyspaceNumber, &[u8])> = changes.map(key).collect();
     let mut superseded = vec![false; keys.len()];
     // An open-addressing table that is at most half full. Each slot holds an index into `keys` plus
@@ -37,7 +37,7 @@ pub fn find_superseded_changes<'a>(
 /// matter only for blind writes, which do not read the record that they replace, so the result is
 /// empty if the batch has none.
 pub fn find_colliding_tags(
-    changes: impl Iterator<Item = Change> + Clone,
+    changes: impl Iterator<Item = RecordIndexUpdate> + Clone,
     superseded: &[bool],
 ) -> Vec<Tag> {
     if !changes.clone().any(|change| change.is_blind) {
@@ -63,13 +63,13 @@ mod tests {
         let of = |keys: &[(u16, &'static str)]| {
             let change = |(keyspace, key): &(u16, &'static str)| {
                 let keyspace = KeyspaceNumber(*keyspace);
-                let hash = KeyHash::of(HashSeed(1), key.as_bytes());
+                let hash = KeyHash::for_key(HashSeed(1), key.as_bytes());
                 let length = 1;
                 let sequence = Sequence(1);
                 let kind = RecordKind::Set;
                 let old = None;
                 let way = PathHint::UNKNOWN;
-                let change = Change {
+                let change = RecordIndexUpdate {
                     content: crate::ordered::RecordContent::Plain,
                     keyspace,
                     hash,

@@ -33,7 +33,7 @@ fn unknown(error: Error) -> Error {
 /// Returns the segments to sync, in order, each with its current end offset.
 pub fn segments_to_sync(appender: &Appender) -> Vec<(Arc<Segment>, u64)> {
     let segments = appender.filled.iter().chain(appender.active_segment());
-    segments.map(|segment| (Arc::clone(segment), segment.end())).collect()
+    segments.map(|segment| (Arc::clone(segment), segment.end_offset())).collect()
 }
 
 impl Syncer {
@@ -77,7 +77,7 @@ impl Syncer {
     pub fn sync_segments(&self, targets: &[(Arc<Segment>, u64)]) -> Result<()> {
         debug_assert!(self.syncing.try_lock().is_err(), "the caller excludes other syncs");
         for (segment, end) in targets {
-            if segment.synced() >= *end {
+            if segment.synced_offset() >= *end {
                 continue;
             }
             segment.sync(&self.contents.segments.fence).map_err(unknown)?;

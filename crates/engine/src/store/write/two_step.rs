@@ -17,7 +17,7 @@ use std::mem::ManuallyDrop;
 
 use crate::error::Result;
 use crate::ids::Sequence;
-use crate::log::commit::Change;
+use crate::log::commit::RecordIndexUpdate;
 use crate::reclaim::pin;
 use crate::store::write::BatchWriter;
 use crate::store::write::batch::WriteBatch;
@@ -28,7 +28,7 @@ use crate::store::write::deadline::ReusedValues;
 #[derive(Debug)]
 #[must_use = "an appended batch must be applied"]
 pub struct AppendedBatch {
-    changes: Vec<Change>,
+    changes: Vec<RecordIndexUpdate>,
     last: Sequence,
     /// The number of segment removals that had occurred when the keys were looked up. If it has
     /// changed since, the locations that were found may be stale.
@@ -89,7 +89,10 @@ impl BatchWriter {
         // Segments may have been removed since the keys were looked up, because no epoch guard was
         // held in between. The saved record locations are valid only if that has not happened.
         let valid = self.contents.segments.segment_removal_count() == appended.retirements;
-        let strip = |change: &Change| Change { old: change.old.filter(|_| valid), ..*change };
+        let strip = |change: &RecordIndexUpdate| RecordIndexUpdate {
+            old: change.old.filter(|_| valid),
+            ..*change
+        };
         let keys = batch.operations().map(|operation| operation.key);
         self.contents.apply(keys.zip(changes.iter().map(strip)), &guard)?;
         // Holding the appender lock ensures that a checkpoint sees the batch in either all segments

@@ -128,7 +128,7 @@ impl WorkloadBuilder {
 }
 
 /// Returns a workload with every kind of write, spanning several segments.
-pub fn write_workload() -> Vec<WorkloadStep> {
+pub fn mixed_write_workload() -> Vec<WorkloadStep> {
     let mut script = WorkloadBuilder::new();
     script.set(1, 40).set(2, 300).set(1, 7).remove(2).remove(3);
     script.batch(&[3, 4, 5], &[1], 60).set_with_ttl(6, 30, 50).set_if_absent(6, 20);

@@ -89,7 +89,8 @@ impl<'a> ExhaustiveCrashTest<'a> {
                 self.kill_within(call);
             }
         }
-        let end = DiskCall { number: disk.calls() + 1, ..trace[trace.len() - 1].clone() };
+        let end =
+            DiskCall { number: disk.device_call_count() + 1, ..trace[trace.len() - 1].clone() };
         for plan in sampled_crash_plans(&disk) {
             self.check(&disk, &end, plan, &progress);
         }
@@ -244,7 +245,7 @@ pub fn sampled_crash_plans(disk: &SimDisk) -> Vec<CrashPlan> {
     });
     let partial_losses = plans.split_off(2);
     assert_eq!(plans, [CrashPlan::KillProcess, CrashPlan::LoseUnsynced]);
-    plans.extend(sample_in_round(partial_losses, 23, disk.calls()));
+    plans.extend(sample_in_round(partial_losses, 23, disk.device_call_count()));
     plans
 }
 

@@ -293,7 +293,7 @@ fn a_gap_in_versions_is_not_mistaken_for_data_loss() {
     let whole = cut.crashed_image(CrashPlan::KillProcess);
     let store = open(&whole);
     assert_eq!((store.get("kept").unwrap().is_some(), store.get("lost").unwrap()), (true, None));
-    let before = whole.calls();
+    let before = whole.device_call_count();
     store.set("large", &large).unwrap();
     // The large write started a new segment. If the disk is too full to record that the old segment
     // is sealed, that segment stays unsealed.

@@ -124,7 +124,7 @@ impl Faulty<'_> {
     }
 
     fn has_failed(&self) -> bool {
-        self.is_rebooted || self.disk.calls() >= self.call.number
+        self.is_rebooted || self.disk.device_call_count() >= self.call.number
     }
 
     /// Opens the store, retrying once if the injected fault makes the first attempt fail.

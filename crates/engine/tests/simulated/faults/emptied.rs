@@ -58,7 +58,7 @@ impl Fixture {
     fn empty(&self, count: usize) {
         for (done, number) in shuffled(count).into_iter().enumerate() {
             let removed = self.store.remove(key(number));
-            let state = || (self.store.space(), self.store.stats(), self.disk.files());
+            let state = || (self.store.disk_space_stats(), self.store.stats(), self.disk.files());
             assert!(
                 matches!(removed, Ok(true)),
                 "remove {done} of {count}: {removed:?} {:?}",
@@ -114,7 +114,8 @@ fn a_full_store_is_emptied_key_by_key_and_filled_again() {
                     bench.empty(second);
                     None
                 });
-                let state = || (bench.store.space(), bench.store.stats(), bench.disk.files());
+                let state =
+                    || (bench.store.disk_space_stats(), bench.store.stats(), bench.disk.files());
                 let second = second.unwrap_or_else(|| panic!("fewer keys fit: {:?}", state()));
                 bench.reopen();
                 assert_eq!(bench.store.len(), second as u64);
@@ -166,7 +167,7 @@ fn a_batch_larger_than_the_reserve_is_compacted() {
     let (mut bench, left) = full_of_large_batches();
     bench.store.compact().unwrap();
     let batch = (BATCH * 800) as u64;
-    let free = bench.store.space().unwrap().free;
+    let free = bench.store.disk_space_stats().unwrap().free;
     assert!(free > batch / 2, "{free} bytes are free");
     bench.store.set("more", [b'x'; 9000]).unwrap();
     bench.reopen();
@@ -185,7 +186,7 @@ fn a_batch_that_is_compacted_in_parts_survives_a_crash_at_any_call() {
     for call in (1..).step_by(5) {
         let disk = full.crashed_image(CrashPlan::KillProcess);
         let store = KvStore::open_with(STORE, options(&disk)).unwrap();
-        disk.crash_at(disk.calls() + call);
+        disk.crash_at(disk.device_call_count() + call);
         let _ = store.compact();
         if !disk.is_crashed() {
             break;
@@ -274,7 +275,7 @@ fn removes_blocked_by_a_reader_leave_room_for_compaction() {
     drop(reader);
     small.for_each(|number| {
         let removed = bench.store.remove(key(number));
-        let state = || (bench.store.space(), bench.store.stats(), bench.disk.files());
+        let state = || (bench.store.disk_space_stats(), bench.store.stats(), bench.disk.files());
         assert!(matches!(removed, Ok(true)), "{removed:?} {:?}", state());
     });
 }
@@ -356,7 +357,7 @@ fn compaction_in_the_background_makes_space_by_itself() {
     let options = tiny_options().maintenance(Maintenance::Background).segment_size(64 << 10);
     let bench = Fixture::new(2_000_000, options);
     let count = bench.fill(300);
-    assert_eq!(bench.store.space().unwrap().fullness, DiskFullness::Full);
+    assert_eq!(bench.store.disk_space_stats().unwrap().fullness, DiskFullness::Full);
     for number in (0..count).step_by(4) {
         assert!(bench.store.remove(key(number)).unwrap());
     }
@@ -369,7 +370,7 @@ fn compaction_in_the_background_makes_space_by_itself() {
     }
     // Poll, because the last segments may still be being compacted.
     eventually("the disk has space", || {
-        bench.store.space().unwrap().fullness != DiskFullness::Full
+        bench.store.disk_space_stats().unwrap().fullness != DiskFullness::Full
     });
 }
 
@@ -398,7 +399,7 @@ fn a_backup_on_the_same_disk_stays_whole() {
         assert!(bench.store.remove(key(number)).unwrap());
     }
     bench.store.compact().unwrap();
-    let space = bench.store.space();
+    let space = bench.store.disk_space_stats();
     let files = bench.disk.files();
     let count = bench.fill(1000);
     assert!(count > 100, "{count} keys fit: {space:?}, {files:?}");

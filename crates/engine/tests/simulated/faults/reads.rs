@@ -1,7 +1,7 @@
 //! Tests that a failed disk read produces an error for the affected key only, and never a wrong
 //! value.
 
-use aryavarth::disk::sim::{CrashPlan, Fault, Reads, SimDisk};
+use aryavarth::disk::sim::{CrashPlan, Fault, SimDisk, SimReadMode};
 use aryavarth::{Durability, Error};
 
 use crate::common::workloads::{numbered_key, padded_value};
@@ -25,15 +25,15 @@ fn store_on(disk: &SimDisk) -> KvStore {
 
 #[test]
 fn each_read_of_each_key_fails_once() {
-    for reads in [Reads::Borrowed, Reads::Copied] {
+    for reads in [SimReadMode::Borrowed, SimReadMode::Copied] {
         let disk = SimDisk::with_seed(1);
         disk.set_read_mode(reads);
         let store = store_on(&disk);
         for number in 0..KEYS {
-            let before = disk.calls();
+            let before = disk.device_call_count();
             assert_eq!(store.get(numbered_key(number)).unwrap().unwrap(), expected(number));
-            for call in 1..=disk.calls() - before {
-                disk.fail_at(disk.calls() + call, Fault::DeviceError);
+            for call in 1..=disk.device_call_count() - before {
+                disk.fail_at(disk.device_call_count() + call, Fault::DeviceError);
                 match store.get(numbered_key(number)) {
                     Ok(value) => assert_eq!(value, Some(expected(number))),
                     Err(error) => assert!(!error.is_corruption(), "{error}: nothing is corrupt"),
@@ -74,7 +74,7 @@ fn salvage_and_verify_pass_over_a_bad_sector() {
 
 #[test]
 fn broken_media_under_a_value_are_an_error_of_that_key_alone() {
-    for reads in [Reads::Borrowed, Reads::Copied] {
+    for reads in [SimReadMode::Borrowed, SimReadMode::Copied] {
         let whole = SimDisk::with_seed(1);
         store_on(&whole).close().unwrap();
         for broken in 0..KEYS {

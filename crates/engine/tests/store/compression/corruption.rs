@@ -40,7 +40,7 @@ fn a_crash_at_any_call_of_the_first_compression_loses_nothing() {
         let store = KvStore::open_with("/store", options).unwrap();
         (0..16).for_each(|number| store.set(key(number), value(number)).unwrap());
         store.sync().unwrap();
-        let first = disk.calls();
+        let first = disk.device_call_count();
         crash_at.inspect(|call| disk.crash_at(*call));
         let _ = store.compact().and_then(|_| store.checkpoint()).and_then(|()| store.close());
         (disk, first)

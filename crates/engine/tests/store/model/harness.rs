@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use aryavarth::disk::sim::{CrashPlan, Reads, SimDisk};
+use aryavarth::disk::sim::{CrashPlan, SimDisk, SimReadMode};
 use aryavarth::disk::{Disk, OsDisk};
 use aryavarth::{
     Compression, Durability, Entry, Error, Expected, Keyspace, KvStore, LogOperation, LogRecord,
@@ -24,7 +24,7 @@ use super::snapshots::Snapshots;
 pub struct StoreSetup {
     pub durability: Durability,
     pub maintenance: Maintenance,
-    pub reads: Reads,
+    pub reads: SimReadMode,
     pub segment_size: u64,
     /// The memory budget in bytes. If it is limited, the page cache is emptied before each
     /// operation.
@@ -42,7 +42,7 @@ pub enum TestDisk {
 
 impl TestDisk {
     /// Creates an empty simulated disk.
-    pub fn simulated(reads: Reads) -> TestDisk {
+    pub fn simulated(reads: SimReadMode) -> TestDisk {
         let disk = SimDisk::with_seed(7);
         disk.set_read_mode(reads);
         TestDisk::Simulated(disk)

@@ -229,8 +229,8 @@ fn a_view_lists_the_records_of_a_range() {
             let from = key(at);
             let to = key(at + length);
             let listed = |end| {
-                events.in_order(|view| {
-                    let records = view.between((from.as_bytes(), to.as_bytes()), end)?;
+                events.with_ordered_view(|view| {
+                    let records = view.records_in_range((from.as_bytes(), to.as_bytes()), end)?;
                     records
                         .map(|it| view.with_key(&it?, <[u8]>::to_vec))
                         .collect::<Result<Vec<_>, _>>()

@@ -123,7 +123,7 @@ fn draining_a_queue_does_not_read_the_removed_keys_again_and_again() {
         let store = KvStore::open_with("/store", options).unwrap();
         let jobs = store.keyspace("jobs", Keyspace::ordered()).unwrap();
         (0..count).for_each(|key| jobs.set(key.to_be_bytes(), "").unwrap());
-        let before = disk.calls();
+        let before = disk.device_call_count();
         let done = store.transaction(|tx| {
             (0..count).step_by(jobs_per_range as usize).try_for_each(|first| {
                 let mut range = tx.range(&jobs, ..)?;
@@ -135,7 +135,7 @@ fn draining_a_queue_does_not_read_the_removed_keys_again_and_again() {
         });
         done.unwrap();
         assert!(jobs.is_empty());
-        disk.calls() - before
+        disk.device_call_count() - before
     };
     for jobs_per_range in [1, 2] {
         let few = reads(200, jobs_per_range);

@@ -3,7 +3,7 @@
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Command, Reply, cmd};
-use aryavarth_types::bloom::{Bloom, Insertion, Parameters};
+use aryavarth_types::bloom::{Bloom, InsertOutcome, Parameters};
 
 use super::{NOT_FOUND, TOO_LARGE, options};
 
@@ -34,7 +34,7 @@ pub(super) fn insert(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let (if_missing, items) = options::of_insert(args)?;
+    let (if_missing, items) = options::parse_insert_options(args)?;
     insert_all(cx, &args[1], if_missing, items).map(|it| show(it, reply))
 }
 
@@ -81,7 +81,7 @@ fn insert_all(
     key: &[u8],
     if_missing: Option<Parameters>,
     items: Args<'_>,
-) -> Result<Vec<Insertion>, CommandError> {
+) -> Result<Vec<InsertOutcome>, CommandError> {
     let (found, mut value) = cx.open_module_value::<Bloom>(key)?;
     let (mut filter, created) = match found {
         Some(filter) => (filter, None),
@@ -90,16 +90,16 @@ fn insert_all(
     let mut outcomes = Vec::with_capacity(items.len());
     for item in items.iter() {
         let outcome = filter.insert(&mut value, item)?;
-        if outcome == Insertion::Full {
+        if outcome == InsertOutcome::Full {
             // When replaying a command, do not report a full filter as an error. The primary
             // rejected the same item, so no data is lost.
-            outcomes.push(if value.is_replaying() { Insertion::Present } else { outcome });
+            outcomes.push(if value.is_replaying() { InsertOutcome::Present } else { outcome });
             break;
         }
         outcomes.push(outcome);
     }
-    if outcomes.contains(&Insertion::Added) {
-        let added = items.iter().zip(&outcomes).filter(|(_, it)| **it == Insertion::Added);
+    if outcomes.contains(&InsertOutcome::Added) {
+        let added = items.iter().zip(&outcomes).filter(|(_, it)| **it == InsertOutcome::Added);
         value.save_and_replicate_as(&filter, "bf.add", || {
             vec![added.fold(addition(key, created), |command, (item, _)| command.arg(item))]
         })?;
@@ -118,7 +118,7 @@ fn addition(key: &[u8], created: Option<Parameters>) -> Command {
     if it.may_grow { insert.arg("ITEMS") } else { insert.arg("NONSCALING").arg("ITEMS") }
 }
 
-fn show(outcomes: Vec<Insertion>, reply: &mut Reply<'_>) {
+fn show(outcomes: Vec<InsertOutcome>, reply: &mut Reply<'_>) {
     reply.array_header(outcomes.len());
     for outcome in outcomes {
         match is_new(outcome) {
@@ -128,12 +128,12 @@ fn show(outcomes: Vec<Insertion>, reply: &mut Reply<'_>) {
     }
 }
 
-fn is_new(outcome: Insertion) -> Result<bool, &'static str> {
+fn is_new(outcome: InsertOutcome) -> Result<bool, &'static str> {
     match outcome {
-        Insertion::Added => Ok(true),
-        Insertion::Present => Ok(false),
-        Insertion::Full => Err("ERR non scaling filter is full"),
-        Insertion::TooLarge => {
+        InsertOutcome::Added => Ok(true),
+        InsertOutcome::Present => Ok(false),
+        InsertOutcome::Full => Err("ERR non scaling filter is full"),
+        InsertOutcome::TooLarge => {
             Err("ERR problem inserting into filter: it cannot grow further; use another key")
         }
     }

@@ -25,7 +25,7 @@ fn expansion(number: i64) -> Option<u32> {
 }
 
 /// Parses `BF.RESERVE key error_rate capacity [EXPANSION expansion] [NONSCALING]`.
-pub(super) fn of_reserve(args: Args<'_>) -> Result<Parameters, CommandError> {
+pub(super) fn parse_reserve_options(args: Args<'_>) -> Result<Parameters, CommandError> {
     if args.len() > 7 {
         return Err(CommandError::WrongArguments("bf.reserve"));
     }
@@ -56,7 +56,9 @@ fn reservation(args: Args<'_>) -> Result<Parameters, &'static str> {
 
 /// Parses `BF.INSERT key [option …] ITEMS item …`. Returns the parameters for creating the filter
 /// and the items to insert. The parameters are `None` if `NOCREATE` was given.
-pub(super) fn of_insert(args: Args<'_>) -> Result<(Option<Parameters>, Args<'_>), CommandError> {
+pub(super) fn parse_insert_options(
+    args: Args<'_>,
+) -> Result<(Option<Parameters>, Args<'_>), CommandError> {
     const INCOMPLETE: CommandError = CommandError::WrongArguments("bf.insert");
     let mut parameters = Parameters::default();
     let mut may_create = true;

@@ -24,7 +24,7 @@ pub(super) fn reserve(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let key = &args[1];
-    let it = options::of_reserve(args)?;
+    let it = options::parse_reserve_options(args)?;
     let (None, value) = cx.open_module_value::<Bloom>(key)? else {
         return Err(CommandError::text("ERR item exists"));
     };
@@ -47,7 +47,7 @@ pub(super) fn card(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let (filter, _) = cx.open_module_value::<Bloom>(&args[1])?;
-    reply.integer(filter.map_or(0, |it| it.items().cast_signed()));
+    reply.integer(filter.map_or(0, |it| it.item_count().cast_signed()));
     Ok(())
 }
 
@@ -63,9 +63,9 @@ pub(super) fn info(
     let filter = cx.open_module_value::<Bloom>(&args[1])?.0.ok_or(NOT_FOUND)?;
     let mut figures = vec![
         ("CAPACITY", "Capacity", Some(filter.capacity().cast_signed())),
-        ("SIZE", "Size", Some(filter.size_in_redis() as i64)),
+        ("SIZE", "Size", Some(filter.redis_memory_usage() as i64)),
         ("FILTERS", "Number of filters", Some(filter.layer_count() as i64)),
-        ("ITEMS", "Number of items inserted", Some(filter.items().cast_signed())),
+        ("ITEMS", "Number of items inserted", Some(filter.item_count().cast_signed())),
         ("EXPANSION", "Expansion rate", filter.expansion().map(i64::from)),
     ];
     figures.retain(|(option, ..)| args.len() == 2 || args.matches_keyword(2, option));
@@ -129,7 +129,7 @@ pub(super) fn loadchunk(
             let at = start_of_piece(&filter, cursor, piece.len())?;
             value.write(at, piece)?;
             value.save_and_replicate_as(&filter, EVENT, || {
-                vec![Bloom::fill_command(key, at, piece)]
+                vec![Bloom::build_loadchunk_command(key, at, piece)]
             })?;
         }
         (None, value) if cursor == 1 => {

@@ -66,7 +66,7 @@ fn del(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
                 existing.push(key);
             }
         }
-        cx.batch_limits().check_removals(existing.iter().copied())?;
+        cx.batch_limits().check_removals_fit(existing.iter().copied())?;
         keys = existing;
     }
     let mut removed = 0;

@@ -93,7 +93,7 @@ fn mark(cx: &Context<'_, '_>, scope: &KeyScope) -> u64 {
         // tag.
         return 0;
     }
-    let named = cx.replicated_node_id().map(|node| node.0).or_else(|| scope.fingerprint());
+    let named = cx.node_id_in_replicated_mode().map(|node| node.0).or_else(|| scope.fingerprint());
     named.map_or(0, |number| number % MARKS + 1)
 }
 

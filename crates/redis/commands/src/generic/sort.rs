@@ -222,7 +222,7 @@ fn sort_elements(
     for element in elements {
         let weight = match by {
             Some(pattern) => resolve_pattern(cx, pattern, &element)?,
-            None => cx.check_memory().map(|()| Some(element.clone()))?,
+            None => cx.check_memory_budget().map(|()| Some(element.clone()))?,
         };
         weighted.push((weight, element));
     }

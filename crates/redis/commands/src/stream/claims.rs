@@ -6,7 +6,7 @@ use aryavarth_keyspace::error::{CommandError, CommandResult, truncate_for_error}
 use aryavarth_keyspace::handles::stream::ClaimOptions;
 use aryavarth_resp::{Args, Reply, ReplyItemBuffer};
 use aryavarth_types::integer;
-use aryavarth_types::stream::{Entry, StreamId};
+use aryavarth_types::stream::{StreamBlockEntry, StreamId};
 use aryavarth_types::time_to_live::CurrentTime;
 
 use super::{release, write_entry, write_id};
@@ -60,7 +60,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         ]),
 ];
 
-fn write_claimed(reply: &mut Reply<'_>, entry: &Entry<'_>, claim: &ClaimOptions) {
+fn write_claimed(reply: &mut Reply<'_>, entry: &StreamBlockEntry<'_>, claim: &ClaimOptions) {
     if claim.is_delivery { write_entry(reply, entry) } else { write_id(reply, entry.id) }
 }
 
@@ -171,7 +171,7 @@ fn xautoclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     }
     let mut stream = cx.stream(&args[1]);
     let mut claimed = ReplyItemBuffer::new(reply);
-    let take = |entry: &Entry<'_>, claim: &ClaimOptions| {
+    let take = |entry: &StreamBlockEntry<'_>, claim: &ClaimOptions| {
         write_claimed(&mut claimed.next_item(), entry, claim)
     };
     let (next, deleted) =

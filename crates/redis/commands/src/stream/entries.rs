@@ -5,7 +5,7 @@ use aryavarth_acl::spec::CommandProperties;
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
-use aryavarth_keyspace::handles::stream::block_size;
+use aryavarth_keyspace::handles::stream::block_size_limits;
 use aryavarth_keyspace::handles::stream::{EntryRange, NewEntry};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::list::ListEnd;
@@ -122,7 +122,7 @@ const TRIM: &[Argument] = &[
 /// `XADD key [NOMKSTREAM] [KEEPREF|DELREF|ACKED] [IDMP producer message | IDMPAUTO producer]
 /// [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value …`
 fn xadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let options = AddOrTrimOptions::parse(args, TrimCommand::Add, block_size(cx))?;
+    let options = AddOrTrimOptions::parse(args, TrimCommand::Add, block_size_limits(cx))?;
     // Trusted senders may combine `IDMP` with an explicit entry ID, because a Redis primary
     // replicates idempotent entries in that form.
     if options.producer.is_some()
@@ -248,7 +248,7 @@ const BELOW_GIVEN_DELETED: CommandError = CommandError::text(
 
 /// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]`
 fn xtrim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let options = AddOrTrimOptions::parse(args, TrimCommand::Trim, block_size(cx))?;
+    let options = AddOrTrimOptions::parse(args, TrimCommand::Trim, block_size_limits(cx))?;
     reply.unsigned_integer(cx.stream(&args[1]).trim(options.trim, options.policy)?);
     Ok(())
 }

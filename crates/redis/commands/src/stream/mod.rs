@@ -30,8 +30,8 @@ mod trim_options;
 use aryavarth_keyspace::Context;
 use aryavarth_resp::Reply;
 use aryavarth_types::integer;
-use aryavarth_types::listpack::Item;
-use aryavarth_types::stream::{Entry, StreamId};
+use aryavarth_types::listpack::ListpackItem;
+use aryavarth_types::stream::{StreamBlockEntry, StreamId};
 
 /// Returns the command's start time in milliseconds since the Unix epoch, for generating entry IDs.
 fn unix_millis(cx: &Context<'_, '_>) -> u64 {
@@ -51,24 +51,26 @@ fn write_id(reply: &mut Reply<'_>, id: StreamId) {
     reply.bulk(&text[..end]);
 }
 
-fn write_entry(reply: &mut Reply<'_>, entry: &Entry<'_>) {
+fn write_entry(reply: &mut Reply<'_>, entry: &StreamBlockEntry<'_>) {
     reply.array_header(2);
     write_content(reply, entry);
 }
 
 /// Writes the id and the fields of an entry.
-fn write_content(reply: &mut Reply<'_>, entry: &Entry<'_>) {
+fn write_content(reply: &mut Reply<'_>, entry: &StreamBlockEntry<'_>) {
     write_id(reply, entry.id);
     reply.array_header(2 * entry.count);
     for item in entry.fields() {
         match item {
-            Item::Integer(number) => reply.bulk(integer::IntegerText::from_i64(number).as_bytes()),
-            Item::Text(text) => reply.bulk(text),
+            ListpackItem::Integer(number) => {
+                reply.bulk(integer::IntegerText::from_i64(number).as_bytes())
+            }
+            ListpackItem::Text(text) => reply.bulk(text),
         }
     }
 }
 
-fn write_entries(reply: &mut Reply<'_>, entries: &[Entry<'_>]) {
+fn write_entries(reply: &mut Reply<'_>, entries: &[StreamBlockEntry<'_>]) {
     reply.array_header(entries.len());
     entries.iter().for_each(|entry| write_entry(reply, entry));
 }

@@ -9,7 +9,7 @@ use aryavarth_resp::{Args, Arguments, Reply};
 use aryavarth_types::digest::Digest;
 use aryavarth_types::types::ValueType;
 
-use super::options::Comparison;
+use super::options::ValueComparison;
 use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -71,7 +71,7 @@ fn delex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
                     "ERR Key should be of string type if conditions are specified",
                 ));
             }
-            let comparison = Comparison::parse(name, with);
+            let comparison = ValueComparison::parse(name, with);
             let unknown =
                 CommandError::text("ERR Invalid condition. Use IFEQ, IFNE, IFDEQ, or IFDNE");
             cx.string(key)

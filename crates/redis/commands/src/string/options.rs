@@ -31,7 +31,7 @@ pub(crate) enum StringCommand {
 
 /// A comparison against the key's current value or its digest (`IFEQ`, `IFNE`, `IFDEQ` or `IFDNE`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Comparison<'a> {
+pub(crate) enum ValueComparison<'a> {
     Equal(&'a [u8]),
     Unequal(&'a [u8]),
     DigestEqual(&'a [u8]),
@@ -45,7 +45,7 @@ pub(crate) enum WriteCondition<'a> {
     Always,
     Absent,
     Present,
-    Compared(Comparison<'a>),
+    Compared(ValueComparison<'a>),
 }
 
 /// How a command changes the key's expiration time.
@@ -82,7 +82,7 @@ pub(crate) struct StringOptions<'a> {
 enum Keyword {
     Absent,
     Present,
-    Compared(fn(&[u8]) -> Comparison<'_>),
+    Compared(fn(&[u8]) -> ValueComparison<'_>),
     Get,
     Keep,
     Persist,
@@ -97,10 +97,10 @@ const KEYWORDS: [(&str, Keyword); 9] = [
     ("GET", Keyword::Get),
     ("KEEPTTL", Keyword::Keep),
     ("PERSIST", Keyword::Persist),
-    ("IFEQ", Keyword::Compared(|value| Comparison::Equal(value))),
-    ("IFNE", Keyword::Compared(|value| Comparison::Unequal(value))),
-    ("IFDEQ", Keyword::Compared(|digest| Comparison::DigestEqual(digest))),
-    ("IFDNE", Keyword::Compared(|digest| Comparison::DigestUnequal(digest))),
+    ("IFEQ", Keyword::Compared(|value| ValueComparison::Equal(value))),
+    ("IFNE", Keyword::Compared(|value| ValueComparison::Unequal(value))),
+    ("IFDEQ", Keyword::Compared(|digest| ValueComparison::DigestEqual(digest))),
+    ("IFDNE", Keyword::Compared(|digest| ValueComparison::DigestUnequal(digest))),
 ];
 
 impl Keyword {
@@ -212,16 +212,17 @@ impl WriteCondition<'_> {
             (WriteCondition::Compared(comparison), Some(value)) => {
                 comparison.is_satisfied_by(value)
             }
-            (WriteCondition::Compared(comparison), None) => {
-                Ok(matches!(comparison, Comparison::Unequal(_) | Comparison::DigestUnequal(_)))
-            }
+            (WriteCondition::Compared(comparison), None) => Ok(matches!(
+                comparison,
+                ValueComparison::Unequal(_) | ValueComparison::DigestUnequal(_)
+            )),
         }
     }
 }
 
-impl<'a> Comparison<'a> {
+impl<'a> ValueComparison<'a> {
     /// Parses the condition of `DELEX`.
-    pub(crate) fn parse(name: &[u8], operand: &'a [u8]) -> Option<Comparison<'a>> {
+    pub(crate) fn parse(name: &[u8], operand: &'a [u8]) -> Option<ValueComparison<'a>> {
         match Keyword::of(name) {
             Some(Keyword::Compared(make)) => Some(make(operand)),
             _ => None,
@@ -240,10 +241,10 @@ impl<'a> Comparison<'a> {
             parsed => parsed.map(|digest| digest == Digest::from_value(value)),
         };
         match self {
-            Comparison::Equal(other) => Ok(value == other),
-            Comparison::Unequal(other) => Ok(value != other),
-            Comparison::DigestEqual(digest) => is(digest).map_err(CommandError::from_reason),
-            Comparison::DigestUnequal(digest) => {
+            ValueComparison::Equal(other) => Ok(value == other),
+            ValueComparison::Unequal(other) => Ok(value != other),
+            ValueComparison::DigestEqual(digest) => is(digest).map_err(CommandError::from_reason),
+            ValueComparison::DigestUnequal(digest) => {
                 is(digest).map(|same| !same).map_err(CommandError::from_reason)
             }
         }

@@ -345,7 +345,7 @@ fn mget(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 
 /// Writes all key-value pairs, or none of them if any exceeds a limit.
 fn set_all(cx: &mut Context<'_, '_>, args: Args<'_>) -> CommandResult {
-    cx.batch_limits().check_writes(args.pairs().map(|(key, value)| (key, value.len())))?;
+    cx.batch_limits().check_writes_fit(args.pairs().map(|(key, value)| (key, value.len())))?;
     args.pairs().try_for_each(|(key, value)| cx.string(key).set(value, None, "set"))
 }
 
@@ -392,7 +392,7 @@ fn msetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
             return Ok(());
         }
     }
-    cx.batch_limits().check_writes(each().map(|(key, value)| (key, value.len())))?;
+    cx.batch_limits().check_writes_fit(each().map(|(key, value)| (key, value.len())))?;
     for (key, value) in each() {
         let kept = if options.lifetime == ExpiryOption::Kept { cx.expiry(key)? } else { None };
         match deadline {

@@ -42,7 +42,7 @@ fn a_command_fails_if_writes_that_it_has_seen_are_refused() {
         refuses.store(true, Ordering::SeqCst);
         let checked = client.with_context(&["APPEND", "a", "2"], |cx, _| {
             assert!(cx.exists(b"a").unwrap());
-            cx.batch_limits().check_elements(1, FULL)
+            cx.batch_limits().check_elements_fit(1, FULL)
         });
         let is_refused = matches!(checked, Err(CommandError::Batch(BatchError::NotLed)));
         assert!(is_refused, "{checked:?}");
@@ -55,8 +55,9 @@ fn a_command_that_has_not_seen_refused_writes_continues() {
     with_client(|client, refuses| {
         client.run(&["SET", "a", "1"]);
         refuses.store(true, Ordering::SeqCst);
-        let checked = client
-            .with_context(&["SET", "b", "2"], |cx, _| cx.batch_limits().check_elements(1, FULL));
+        let checked = client.with_context(&["SET", "b", "2"], |cx, _| {
+            cx.batch_limits().check_elements_fit(1, FULL)
+        });
         assert!(checked.is_ok(), "{checked:?}");
     });
 }
@@ -66,7 +67,10 @@ fn the_effects_of_a_command_are_not_proposed_before_its_end() {
     with_client(|client, _| {
         let (checked, gathered) = client.with_context(&["SET", "a", "1"], |cx, _| {
             cx.string(b"a").set(b"1", None, "set").unwrap();
-            (cx.batch_limits().check_elements(1, FULL), TestProbe(cx).queue().open_batch_size().0)
+            (
+                cx.batch_limits().check_elements_fit(1, FULL),
+                TestProbe(cx).queue().open_batch_size().0,
+            )
         });
         assert!(checked.is_err());
         assert_eq!(gathered, 1);
@@ -80,7 +84,7 @@ fn a_command_writes_all_of_its_keys_or_none() {
         client.with_context(&["RENAME", "a", "b"], |cx, _| {
             let written = TestProbe(cx).write_atomically(|cx| {
                 cx.remove(b"a");
-                cx.batch_limits().check_elements(1, FULL)
+                cx.batch_limits().check_elements_fit(1, FULL)
             });
             assert!(written.is_err());
             assert_eq!(

@@ -130,7 +130,7 @@ fn run(seed: u64, commit: CommitTiming) {
                 .data()
                 .databases()
                 .elements_keyspace()
-                .in_order(|view| view.count_elements_before(b"|"))
+                .with_ordered_view(|view| view.count_elements_before(b"|"))
                 .unwrap();
             assert_eq!(elements, 1 + 2 * model.len() as u64);
         },

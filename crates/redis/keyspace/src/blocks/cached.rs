@@ -155,7 +155,7 @@ impl ElementBlockReader<'_> {
         };
         let keys = (&from[..], &to[..]);
         Ok(self.changes(keys).next().is_none()
-            && self.view.between(keys, RangeEnd::Start)?.next().is_none())
+            && self.view.records_in_range(keys, RangeEnd::Start)?.next().is_none())
     }
 }
 

@@ -215,6 +215,6 @@ impl<'b> ElementBlockReader<'b> {
         from: RangeEnd,
     ) -> Result<Option<Record<'b>>> {
         const MAX_PASSED: usize = 8;
-        self.records(keys, from)?.take(MAX_PASSED).find_map(Result::transpose).transpose()
+        self.records_in_range(keys, from)?.take(MAX_PASSED).find_map(Result::transpose).transpose()
     }
 }

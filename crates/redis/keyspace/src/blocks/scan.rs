@@ -106,7 +106,8 @@ impl<'b> ElementBlockReader<'b> {
 
     /// Copies elements from the records that start within the scanned range.
     fn copy_records(&self, scan: &mut Scan<'_>) -> Result<()> {
-        let mut records = self.records(scan.keys, scan.from)?.filter_map(Result::transpose);
+        let mut records =
+            self.records_in_range(scan.keys, scan.from)?.filter_map(Result::transpose);
         while scan.room() > 0
             && let Some(first) = records.next().transpose()?
         {
@@ -152,12 +153,12 @@ impl<'b> ElementBlockReader<'b> {
 
     /// Iterates over the records that start within a range. Yields `None` for each stored record
     /// that an uncommitted write has replaced or removed.
-    pub(super) fn records<'r>(
+    pub(super) fn records_in_range<'r>(
         &'r self,
         keys: ElementKeyRange<'r>,
         from: RangeEnd,
     ) -> Result<impl Iterator<Item = Result<Option<Record<'b>>>> + 'r> {
-        let mut stored = self.view.between(keys, from)?.fuse();
+        let mut stored = self.view.records_in_range(keys, from)?.fuse();
         let mut set = self.changed.map(|it| it.writes_in_range(keys));
         let mut next_stored = None::<IndexedRecord>;
         let mut next_set = None;

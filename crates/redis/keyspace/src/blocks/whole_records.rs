@@ -19,7 +19,7 @@ impl ElementBlockReader<'_> {
             };
             Ok((key, record.elements()))
         };
-        let records = self.records(keys, RangeEnd::Start)?.filter_map(Result::transpose);
+        let records = self.records_in_range(keys, RangeEnd::Start)?.filter_map(Result::transpose);
         records.take(most).map(|record| record.and_then(describe)).collect()
     }
 }

@@ -113,7 +113,7 @@ impl ChangeStream {
     }
 
     /// Returns whether a server has ever recorded a change stream in `store`.
-    pub fn exists_in(store: &KvStore) -> bool {
+    pub fn exists_in_store(store: &KvStore) -> bool {
         let is_named =
             store.keyspaces_with_estimated_len().iter().any(|it| it.name == CHANGES.name);
         let open = || store.keyspace(CHANGES.name, Keyspace::ordered());

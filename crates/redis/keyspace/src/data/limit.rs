@@ -89,7 +89,7 @@ impl Data {
 
     /// Returns a counter that increases as eviction makes progress, or `None` if no writes are
     /// waiting for eviction.
-    pub fn write_stall_eviction_progress(&self) -> Option<u64> {
+    pub fn eviction_progress_if_stalled(&self) -> Option<u64> {
         let steps = self.eviction.steps.get()?.load(std::sync::atomic::Ordering::Relaxed);
         // Without `maxmemory`, nothing is evicted. Any delayed writes are then waiting for
         // compaction rather than for eviction.

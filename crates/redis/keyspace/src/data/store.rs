@@ -53,7 +53,7 @@ impl Data {
     }
 
     pub fn disk_space(&self) -> Result<DiskSpaceStats> {
-        self.store.space()
+        self.store.disk_space_stats()
     }
 
     pub fn directory(&self) -> &Path {
@@ -91,7 +91,7 @@ impl Data {
 
     /// Uses direct I/O to load the records that several commands failed to find in the cache. Any
     /// records that are still missing afterwards must be loaded with [`Data::load_cache_misses`].
-    pub fn load_cache_misses_direct_io<'m>(
+    pub fn load_cache_misses_with_direct_io<'m>(
         &self,
         misses: impl IntoIterator<Item = &'m mut CacheMisses>,
     ) {

@@ -232,7 +232,7 @@ mod tests {
         for call in sample(0.., 5) {
             let disk = swapped.crashed_image(CrashPlan::KeepAll);
             let store = store_on(&disk);
-            disk.crash_at(disk.calls() + call);
+            disk.crash_at(disk.device_call_count() + call);
             if restore_keyspace_numbering(&store).is_ok() && !disk.is_crashed() {
                 assert!(call > 20, "the move has used the disk");
                 return assert_whole(&store_on(&disk.crashed_image(CrashPlan::LoseUnsynced)));

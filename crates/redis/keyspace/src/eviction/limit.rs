@@ -28,7 +28,7 @@ use aryavarth_settings::{Bytes, EvictionPolicy};
 use parking_lot::Mutex;
 
 use crate::Data;
-use crate::eviction::amount::DataAmount;
+use crate::eviction::amount::DataUsage;
 use crate::eviction::machine_limits::MachineLimits;
 use crate::eviction::size::DataSizeTracker;
 use crate::eviction::volume::{self, DiskSpaceShortage};
@@ -273,14 +273,14 @@ impl DataLimit {
     /// Applies backpressure if the volume is nearly full. Writers check this themselves because
     /// they could fill a small volume before the eviction thread's next check.
     pub fn check_disk_space(&self, data: &Data) {
-        if volume::is_local_disk_low(data) {
+        if volume::is_local_disk_space_low(data) {
             self.check_limits(data);
         }
     }
 
     /// Compares the dataset with its limits and updates the admission decision. Returns the amount
     /// to evict and the eviction policy.
-    pub(super) fn check_limits(&self, data: &Data) -> (DataAmount, EvictionPolicy) {
+    pub(super) fn check_limits(&self, data: &Data) -> (DataUsage, EvictionPolicy) {
         let mut limit = self.limit.lock();
         let now = clock::monotonic_now();
         let is_counting = data.store.is_meter_scan_running();
@@ -288,20 +288,20 @@ impl DataLimit {
         let is_in_force = limit.bytes > 0 && !is_suspended;
         let evicts = is_in_force && limit.is_cache();
         let volume = limit.room.max_live_bytes(evicts).filter(|_| !is_suspended);
-        let size = DataAmount {
+        let size = DataUsage {
             counted: if is_in_force { self.size.total_bytes() } else { 0 },
             records: if is_suspended { 0 } else { data.index_entry_count() },
             logged: volume.map_or(0, |_| data.store.live_bytes()),
         };
         let counted = limit.bytes;
         let records = self.index_entry_limit();
-        let allowed = DataAmount { counted, records, logged: volume.unwrap_or(0) };
+        let allowed = DataUsage { counted, records, logged: volume.unwrap_or(0) };
         let mut excess = size.excess_over(allowed);
         let is_index_full = excess.records > 0;
         if evicts && data.may_have_change_stream() {
             // The change stream uses capacity too, but cannot be evicted. Evict keys to make room
             // for it, but always let the keys keep at least half of the capacity.
-            let spare = DataAmount::estimate(size.counted, records_of_keys(data))
+            let spare = DataUsage::estimate(size.counted, records_of_keys(data))
                 .excess_over(allowed.fraction(1, 2));
             excess.records = excess.records.min(spare.records);
             excess.logged = excess.logged.min(spare.logged);
@@ -341,7 +341,7 @@ impl DataLimit {
         );
         // Evict nothing until the initial scan has measured the dataset, because the sizes of large
         // collections are underestimated until then.
-        (if evicts && !is_counting { excess } else { DataAmount::default() }, limit.policy)
+        (if evicts && !is_counting { excess } else { DataUsage::default() }, limit.policy)
     }
 
     /// Returns whether a command that adds data is allowed, delayed or rejected, given its arrival

@@ -45,7 +45,7 @@ use aryavarth_write_path::BatchId;
 use parking_lot::{Condvar, Mutex};
 
 pub use self::access_tracking::{AccessTracker, AccessTrackingMode, lfu_counter};
-use self::amount::DataAmount;
+use self::amount::DataUsage;
 use self::choose::{VictimScan, VictimScanStep};
 use self::rank::EvictionRanker;
 use self::remove::{EvictedKeys, evict_victims};
@@ -270,7 +270,7 @@ impl Evictor {
     }
 
     /// Returns how much this node must evict now, and applies backpressure to writes if necessary.
-    fn excess(&mut self, data: &Data) -> DataAmount {
+    fn excess(&mut self, data: &Data) -> DataUsage {
         data.eviction.record_progress();
         let (excess, policy) = data.limit.check_limits(data);
         if self.policy.replace(policy) != Some(policy) {
@@ -284,7 +284,7 @@ impl Evictor {
         let last = data.limit.last_failed_eviction_search().map(|search| search.version);
         if excess.is_zero() || (self.round.is_none() && last == Some(data.store.last_version())) {
             self.round = None;
-            return DataAmount::default();
+            return DataUsage::default();
         }
         // Evict only this node's share of the excess data. The leaders of the other shards see the
         // same excess and evict the rest.
@@ -297,7 +297,7 @@ impl Evictor {
     /// flight.
     fn remove(&mut self, data: &Data) -> Vec<BatchId> {
         let mut proposed = Vec::new();
-        let mut proposed_size = DataAmount::default();
+        let mut proposed_size = DataUsage::default();
         while proposed.len() < BATCHES && !data.shutdown.is_requested() {
             // Recompute the excess on every iteration, because clients write and delete keys
             // concurrently.

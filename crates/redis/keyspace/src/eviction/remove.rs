@@ -9,7 +9,7 @@ use aryavarth_types::elements::CollectionId;
 use aryavarth_types::footprint::{self, MeasuredValue};
 use aryavarth_write_path::{BatchId, QueueId, QueueState, planted};
 
-use super::amount::DataAmount;
+use super::amount::DataUsage;
 use super::choose::{EvictionCandidate, VictimScan};
 use super::machine_limits::INDEX_ENTRIES_PER_ELEMENT;
 use super::rank::EvictionRanker;
@@ -27,7 +27,7 @@ pub struct EvictedKeys {
     /// Number of keys evicted.
     pub keys: u64,
     /// Total size of the evicted keys, including their elements.
-    pub size: DataAmount,
+    pub size: DataUsage,
     /// The evicted large collections, whose elements still have to be removed.
     pub collections: Vec<CollectionId>,
 }
@@ -45,9 +45,9 @@ pub fn evict_victims(
     data: &Data,
     walk: &mut VictimScan,
     ranking: &EvictionRanker,
-    wanted: DataAmount,
+    wanted: DataUsage,
 ) -> Result<EvictedKeys, EvictionBlocked> {
-    let mut by_queue = BTreeMap::<QueueId, Vec<(EvictionCandidate, DataAmount)>>::new();
+    let mut by_queue = BTreeMap::<QueueId, Vec<(EvictionCandidate, DataUsage)>>::new();
     let mut left = wanted;
     for _ in 0..KEYS_PER_STEP {
         let next = (!left.is_zero()).then(|| walk.next_victim()).flatten();
@@ -95,7 +95,7 @@ pub fn evict_victims(
 fn size(
     data: &Data,
     EvictionCandidate { keyspace, key, .. }: &EvictionCandidate,
-) -> Option<DataAmount> {
+) -> Option<DataUsage> {
     let keyspace = data.databases.keyspace(data.databases.database_for_keyspace(*keyspace)?);
     let read = keyspace.reader().read(key, |entry| {
         let bytes =
@@ -105,8 +105,8 @@ fn size(
     });
     let (bytes, id) = read.ok()??;
     let collection = id.and_then(|id| data.limit.size.collection_usage(id)).unwrap_or_default();
-    let amount = DataAmount::estimate(bytes + collection.bytes, 1 + collection.records);
-    Some(DataAmount { records: 1 + INDEX_ENTRIES_PER_ELEMENT * collection.records, ..amount })
+    let amount = DataUsage::estimate(bytes + collection.bytes, 1 + collection.records);
+    Some(DataUsage { records: 1 + INDEX_ENTRIES_PER_ELEMENT * collection.records, ..amount })
 }
 
 /// Returns whether a key has been accessed since it was selected for eviction.
@@ -121,7 +121,7 @@ fn was_used(data: &Data, ranking: &EvictionRanker, victim: &EvictionCandidate) -
 fn remove(
     data: &Data,
     state: &mut QueueState,
-    (victim, size): (&EvictionCandidate, DataAmount),
+    (victim, size): (&EvictionCandidate, DataUsage),
     removed: &mut EvictedKeys,
 ) {
     let EvictionCandidate { keyspace, key, version, .. } = victim;

@@ -36,7 +36,7 @@ impl DiskSpaceShortage {
 
 /// Returns whether this node's disk is about to reject writes. The check is cheap while there is
 /// ample space.
-pub fn is_local_disk_low(data: &Data) -> bool {
+pub fn is_local_disk_space_low(data: &Data) -> bool {
     // A cluster uses a lower threshold, because a shard's leader starts rejecting writes before the
     // disk is actually full.
     data.store.disk_fullness()
@@ -46,7 +46,7 @@ pub fn is_local_disk_low(data: &Data) -> bool {
 /// Returns whether disk space is low. In a cluster, space counts as low if a shard that this node
 /// leads lacks a quorum of replicas with enough free space.
 fn is_short(data: &Data) -> bool {
-    let Some(cluster) = &data.cluster else { return is_local_disk_low(data) };
+    let Some(cluster) = &data.cluster else { return is_local_disk_space_low(data) };
     data.write_queues
         .active_queue_ids()
         .into_iter()

@@ -28,7 +28,7 @@ mod whole_records;
 use aryavarth::UnixMillis;
 use aryavarth_base::containment::read_without_containment;
 use aryavarth_types::elements::{
-    CollectionId, CollectionPart, CompactState, Element, PrimaryPartRange, root,
+    CollectionId, CollectionPart, CompactEncodingState, Element, PrimaryPartRange, root,
 };
 use aryavarth_types::list::ListEnd;
 use aryavarth_types::stream::Stream;
@@ -51,7 +51,7 @@ pub struct CollectionRoot {
     pub expires_at: Option<UnixMillis>,
     /// The time at which the last field of a hash expires, if all its fields have deadlines.
     pub end: Option<UnixMillis>,
-    pub compact: Option<CompactState>,
+    pub compact: Option<CompactEncodingState>,
 }
 
 impl CollectionRoot {
@@ -86,7 +86,7 @@ impl CollectionRoot {
 /// The elements of a large collection, as seen by the current command.
 ///
 /// All methods fail if the store cannot be read, and a failed write rolls back its command. Before
-/// writing, the caller must [check](super::batch_limits::BatchLimits::check_elements) that the
+/// writing, the caller must [check](super::batch_limits::BatchLimits::check_elements_fit) that the
 /// changes fit into a batch.
 pub struct Elements<'e, 'c, 's> {
     cx: &'e mut Context<'c, 's>,
@@ -220,7 +220,7 @@ impl<'s> Elements<'_, '_, 's> {
     /// Returns a copy of the value stored under the full element key `key`.
     fn value(&mut self, key: &[u8]) -> Result<Option<Vec<u8>>, CommandError> {
         let value = self.read(key, <[u8]>::to_vec)?;
-        self.cx.check_memory().map(|()| value)
+        self.cx.check_memory_budget().map(|()| value)
     }
 
     /// Calls `take` with the value of the element at `key`, or returns `None` if it does not exist.
@@ -245,11 +245,11 @@ impl<'s> Elements<'_, '_, 's> {
 
     /// Returns the number of elements, excluding expired ones.
     pub fn len(&mut self) -> Result<u64, CommandError> {
-        Ok(self.non_expiring_len()? + self.expiring_field_count()?)
+        Ok(self.non_expiring_element_count()? + self.expiring_field_count()?)
     }
 
     pub fn is_empty(&mut self) -> Result<bool, CommandError> {
-        Ok(self.non_expiring_len()? == 0 && self.expiring_field_count()? == 0)
+        Ok(self.non_expiring_element_count()? == 0 && self.expiring_field_count()? == 0)
     }
 
     /// Returns the collection's summary: its number of non-expiring elements and, if cached, its
@@ -260,7 +260,7 @@ impl<'s> Elements<'_, '_, 's> {
     }
 
     /// Returns the number of elements, not counting hash fields that have an expiration time.
-    pub fn non_expiring_len(&mut self) -> Result<u64, CommandError> {
+    pub fn non_expiring_element_count(&mut self) -> Result<u64, CommandError> {
         Ok(self.read_summary(|summary| summary.count)?.0)
     }
 
@@ -295,7 +295,7 @@ impl<'s> Elements<'_, '_, 's> {
         let id = self.id;
         let (from, to) = self.bounds(self.parts.main);
         let count = self.count((&from, &to))?;
-        let has_expiring = self.check_for_expiring_fields()?;
+        let has_expiring = self.may_have_expiring_fields()?;
         let mut summary = CollectionSummary { count, has_expiring, ..CollectionSummary::default() };
         if let Some(state) = self.queue() {
             // The count reflects uncommitted changes. Cache their batch with it, because later

@@ -23,7 +23,7 @@ const LINEAR: usize = 12;
 const MAX_COUNT: usize = u8::MAX as usize;
 
 /// An element's position in insertion order, which is tracked only while its collection is
-/// [compact](crate::elements::CompactState).
+/// [compact](crate::elements::CompactEncodingState).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct InsertionOrder(pub u16);
 

@@ -10,7 +10,7 @@ use super::{
     supports_block_packing,
 };
 use crate::elements::{
-    CollectionId, CollectionPart, CompactState, ElementList, part_prefix, suffix,
+    CollectionId, CollectionPart, CompactEncodingState, ElementList, part_prefix, suffix,
 };
 
 /// Number of element bytes to buffer before packing them into blocks.
@@ -147,7 +147,7 @@ impl BlockPacker {
     }
 
     /// Sorts the buffered elements and emits them as blocks.
-    pub fn finish(mut self, compact: Option<CompactState>, emit: &mut RecordCallback<'_>) {
+    pub fn finish(mut self, compact: Option<CompactEncodingState>, emit: &mut RecordCallback<'_>) {
         self.short.sort();
         self.singles.sort();
         let has_arrivals = compact.is_some_and(|it| it.last != InsertionOrder::NONE);

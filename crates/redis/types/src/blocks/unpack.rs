@@ -38,7 +38,7 @@ pub fn containing_record_key(
     if suffix(key).is_empty() {
         return Ok(key.to_vec());
     }
-    snapshot.in_order(elements, |view| match view.floor_record(key)? {
+    snapshot.with_ordered_view(elements, |view| match view.floor_record(key)? {
         Some((record, _)) if record.is_block_with_prefix(part_prefix(key)) => {
             view.with_key(&record, <[u8]>::to_vec)
         }

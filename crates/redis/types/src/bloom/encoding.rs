@@ -30,7 +30,7 @@ impl Bloom {
 
     /// Returns the `BF.LOADCHUNK` command that writes `bytes` at `offset` of a filter. The bytes
     /// must lie within a single layer. The command's cursor argument is their end offset plus one.
-    pub fn fill_command(key: &[u8], offset: usize, bytes: &[u8]) -> Command {
+    pub fn build_loadchunk_command(key: &[u8], offset: usize, bytes: &[u8]) -> Command {
         cmd("BF.LOADCHUNK").arg(key).number_arg((offset + bytes.len() + 1) as u64).arg(bytes)
     }
 
@@ -50,7 +50,7 @@ impl DataType for Bloom {
         .with_summary_command("BF.INFO");
     const RDB_VERSION: u16 = 4;
     const LOADER: Option<ChunkLoader> =
-        Some(ChunkLoader { create: Bloom::create_command, fill: Bloom::fill_command });
+        Some(ChunkLoader { create: Bloom::create_command, fill: Bloom::build_loadchunk_command });
 
     fn decode(state: &[u8]) -> Option<Bloom> {
         let (header, layers) = state.split_at_checked(20)?;
@@ -73,15 +73,15 @@ impl DataType for Bloom {
     }
 
     fn encode(&self) -> Vec<u8> {
-        let mut state = self.items().to_le_bytes().to_vec();
+        let mut state = self.item_count().to_le_bytes().to_vec();
         let words = [self.layers.len() as u32, self.flags(), self.expansion];
         state.extend(words.map(u32::to_le_bytes).as_flattened());
         for it in &self.layers {
             state.extend(
-                [it.length as u64, it.bits(), it.items].map(u64::to_le_bytes).as_flattened(),
+                [it.length as u64, it.bit_count(), it.items].map(u64::to_le_bytes).as_flattened(),
             );
             state.extend([it.error_rate, it.bits_per_item].map(f64::to_le_bytes).as_flattened());
-            state.extend(it.hashes().to_le_bytes());
+            state.extend(it.hash_function_count().to_le_bytes());
             state.extend(it.capacity.to_le_bytes());
             state.push(0);
         }
@@ -107,26 +107,32 @@ impl DataType for Bloom {
             let length = from.read_string_into_body()?;
             let items = from.read_unsigned()?;
             let layer = Layer { start: 0, length, items, capacity, error_rate, bits_per_item };
-            if (hashes, bits, power_of_two) != (layer.hashes().into(), layer.bits(), 0) {
+            if (hashes, bits, power_of_two)
+                != (layer.hash_function_count().into(), layer.bit_count(), 0)
+            {
                 return None;
             }
             filter.push(layer)?;
         }
-        (from.version() == Bloom::RDB_VERSION && filter.items() == items).then_some(filter)
+        (from.version() == Bloom::RDB_VERSION && filter.item_count() == items).then_some(filter)
     }
 
     fn write_rdb(&self) -> Vec<ModuleField> {
-        let header =
-            [self.items(), self.layers.len() as u64, self.flags().into(), self.expansion.into()];
+        let header = [
+            self.item_count(),
+            self.layers.len() as u64,
+            self.flags().into(),
+            self.expansion.into(),
+        ];
         let layers = self.layers.iter().flat_map(|it| {
             [
                 Unsigned(it.capacity),
                 Double(it.error_rate),
-                Unsigned(it.hashes().into()),
+                Unsigned(it.hash_function_count().into()),
                 Double(it.bits_per_item),
-                Unsigned(it.bits()),
+                Unsigned(it.bit_count()),
                 Unsigned(0),
-                Body(it.range()),
+                Body(it.byte_range()),
                 Unsigned(it.items),
             ]
         });

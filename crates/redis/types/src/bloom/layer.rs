@@ -22,7 +22,7 @@ pub(super) struct Fingerprint {
 }
 
 impl Fingerprint {
-    pub fn of(item: &[u8]) -> Fingerprint {
+    pub fn for_item(item: &[u8]) -> Fingerprint {
         let first = murmur::hash(item, SEED);
         Fingerprint { first, step: murmur::hash(item, first) }
     }
@@ -53,19 +53,19 @@ impl Layer {
         self.length > 0
             && (self.items.max(1)..=MAX_CAPACITY).contains(&self.capacity)
             && (self.error_rate > 0.0 && self.error_rate < 1.0)
-            && (1..=MAX_HALVINGS).contains(&(self.hashes() as usize))
+            && (1..=MAX_HALVINGS).contains(&(self.hash_function_count() as usize))
     }
 
-    pub fn range(&self) -> Range<usize> {
+    pub fn byte_range(&self) -> Range<usize> {
         self.start..self.start + self.length
     }
 
-    pub fn bits(&self) -> u64 {
+    pub fn bit_count(&self) -> u64 {
         self.length as u64 * 8
     }
 
     /// Returns the number of hash functions, which is the number of bits that each item sets.
-    pub fn hashes(&self) -> u32 {
+    pub fn hash_function_count(&self) -> u32 {
         (self.bits_per_item * LN_2).ceil() as u32
     }
 
@@ -101,8 +101,8 @@ impl Layer {
     /// Returns the positions of the bits that `item` hashes to. Each position is a byte offset in
     /// the filter's body and a bit mask within that byte.
     fn places(&self, item: Fingerprint) -> impl Iterator<Item = (usize, u8)> {
-        (0..u64::from(self.hashes())).map(move |number| {
-            let bit = item.first.wrapping_add(number.wrapping_mul(item.step)) % self.bits();
+        (0..u64::from(self.hash_function_count())).map(move |number| {
+            let bit = item.first.wrapping_add(number.wrapping_mul(item.step)) % self.bit_count();
             (self.start + (bit / 8) as usize, 1 << (bit % 8))
         })
     }

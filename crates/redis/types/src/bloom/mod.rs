@@ -48,7 +48,7 @@ pub struct Bloom {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Insertion {
+pub enum InsertOutcome {
     Added,
     /// The item was added before, or is a false positive.
     Present,
@@ -69,34 +69,34 @@ impl Bloom {
     }
 
     pub fn contains<B: ModuleBody>(&self, body: &mut B, item: &[u8]) -> Result<bool, B::Error> {
-        self.has(body, Fingerprint::of(item))
+        self.has(body, Fingerprint::for_item(item))
     }
 
     pub fn insert<B: ModuleBody>(
         &mut self,
         body: &mut B,
         item: &[u8],
-    ) -> Result<Insertion, B::Error> {
-        let fingerprint = Fingerprint::of(item);
+    ) -> Result<InsertOutcome, B::Error> {
+        let fingerprint = Fingerprint::for_item(item);
         let last = self.layers[self.layers.len() - 1];
         if self.has(body, fingerprint)? {
-            return Ok(Insertion::Present);
+            return Ok(InsertOutcome::Present);
         }
         if last.items >= last.capacity {
             if !self.may_grow {
-                return Ok(Insertion::Full);
+                return Ok(InsertOutcome::Full);
             }
             let capacity = last.capacity.saturating_mul(self.expansion.into());
             if self.push(Layer::new(capacity, last.error_rate / 2.0)).is_none() {
-                return Ok(Insertion::TooLarge);
+                return Ok(InsertOutcome::TooLarge);
             }
         }
         let last = self.layers.last_mut().expect("a filter has a layer");
-        last.insert(body, fingerprint).map(|()| Insertion::Added)
+        last.insert(body, fingerprint).map(|()| InsertOutcome::Added)
     }
 
     /// Returns the number of items added, excluding those that already appeared to be present.
-    pub fn items(&self) -> u64 {
+    pub fn item_count(&self) -> u64 {
         self.layers.iter().map(|layer| layer.items).sum()
     }
 
@@ -115,14 +115,14 @@ impl Bloom {
     }
 
     /// Returns the memory usage in bytes that Redis would report for this filter.
-    pub fn size_in_redis(&self) -> usize {
+    pub fn redis_memory_usage(&self) -> usize {
         32 + 64 * self.layers.len() + self.end()
     }
 
     /// Returns the byte range from `offset` to the end of the layer containing it, or `None` if
     /// `offset` is past the last layer.
     pub fn rest_of_layer(&self, offset: usize) -> Option<Range<usize>> {
-        self.layers.iter().map(|layer| offset..layer.range().end).find(|rest| !rest.is_empty())
+        self.layers.iter().map(|layer| offset..layer.byte_range().end).find(|rest| !rest.is_empty())
     }
 
     fn has<B: ModuleBody>(&self, body: &mut B, fingerprint: Fingerprint) -> Result<bool, B::Error> {
@@ -136,7 +136,7 @@ impl Bloom {
     }
 
     fn end(&self) -> usize {
-        self.layers.last().map_or(0, |layer| layer.range().end)
+        self.layers.last().map_or(0, |layer| layer.byte_range().end)
     }
 
     /// Appends a layer. Returns `None` if it is invalid or would exceed a limit.

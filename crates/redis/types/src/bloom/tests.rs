@@ -19,7 +19,7 @@ fn filter(error_rate: f64, capacity: u64, expansion: u32) -> Option<Bloom> {
 fn encoding_matches_redis() {
     let mut filter = filter(0.01, 10, 2).unwrap();
     let mut body = vec![0; 16];
-    assert_eq!(filter.insert(&mut body, b"x"), Ok(Insertion::Added));
+    assert_eq!(filter.insert(&mut body, b"x"), Ok(InsertOutcome::Added));
     let object = rdb::decode(OF_REDIS, usize::MAX).unwrap();
     let Object::Module(value) = &object else { panic!("{object:?}") };
     assert_eq!((value.header().state, value.body()), (&filter.encode()[..], &body[..]));
@@ -45,9 +45,9 @@ fn sizes_are_bounded() {
     assert_eq!(filter(1e-300, u64::MAX, 2), None);
     for mut filter in [filter(0.01, 1, u32::MAX), filter(1e-323, 1, 1)].map(Option::unwrap) {
         let mut body = Vec::new();
-        assert_eq!(filter.insert(&mut body, b"a"), Ok(Insertion::Added));
+        assert_eq!(filter.insert(&mut body, b"a"), Ok(InsertOutcome::Added));
         let before = filter.clone();
-        assert_eq!((filter.insert(&mut body, b"b"), filter), (Ok(Insertion::TooLarge), before));
+        assert_eq!((filter.insert(&mut body, b"b"), filter), (Ok(InsertOutcome::TooLarge), before));
     }
 }
 
@@ -60,7 +60,7 @@ fn each_state_that_is_accepted_stays_valid() {
         changed[bit / 8] ^= 1 << (bit % 8);
         let Some(mut filter) = Bloom::decode(&changed) else { continue };
         let mut body = Vec::new();
-        assert_eq!(filter.insert(&mut body, b"a"), Ok(Insertion::Added));
+        assert_eq!(filter.insert(&mut body, b"a"), Ok(InsertOutcome::Added));
         assert!(body.len() <= filter.body_length());
         assert_eq!(Bloom::decode(&filter.encode()), Some(filter), "bit {bit}");
     }

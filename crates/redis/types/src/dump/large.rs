@@ -9,7 +9,7 @@ use aryavarth::ValueTag;
 use super::{DumpReader, DumpedValue, PIECE, invalid, malformed, too_long};
 use crate::chunks;
 use crate::elements::{
-    CollectionId, CollectionPart, CompactState, Element, PrimaryPartRange, root,
+    CollectionId, CollectionPart, CompactEncodingState, Element, PrimaryPartRange, root,
 };
 use crate::rdb::{self, Object};
 use crate::stream::{Block, ElementKey, Stream, StreamId, TrackedMessage, decode_block_piece};
@@ -23,7 +23,7 @@ pub struct LargeValueReader<'r> {
     pub value_type: ValueType,
     id: CollectionId,
     parts: PrimaryPartRange,
-    compact: Option<CompactState>,
+    compact: Option<CompactEncodingState>,
 }
 
 impl<'r> LargeValueReader<'r> {
@@ -142,7 +142,7 @@ impl<'r> LargeValueReader<'r> {
             || first(TrackedMessage::unexpired_key_range(producers.epoch, oldest))?.is_some())
     }
 
-    fn pack_compact(&self, compact: CompactState) -> io::Result<Option<Vec<u8>>> {
+    fn pack_compact(&self, compact: CompactEncodingState) -> io::Result<Option<Vec<u8>>> {
         let all = self
             .reader
             .elements_with_insertion_order(self.id.key_range(self.parts))

@@ -115,7 +115,7 @@ fn large_values_round_trip_in_bounded_pieces() {
         assert!(lengths.len() > 3 && lengths.iter().all(|it| *it < 1_100_000), "{name}");
         for format in [Format::Redis7_4, Format::Valkey9] {
             let mut writer = RdbWriter::begin(Vec::new(), format, &[]).unwrap();
-            writer.key(&key).unwrap();
+            writer.append_key(&key).unwrap();
             let file = writer.finish().unwrap();
             let mut file = rdb::RdbReader::open(&file[..], 1 << 30).unwrap();
             let Some(RdbItem::Entry(entry)) = file.read_item().unwrap() else { panic!("{name}") };
@@ -173,7 +173,7 @@ fn chunked_module_values_round_trip() {
             ErrorKind::FileTooLarge
         );
         let mut writer = RdbWriter::begin(Vec::new(), Format::Redis7, &[]).unwrap();
-        writer.key(&reader.decode_key(root).unwrap().unwrap()).unwrap();
+        writer.append_key(&reader.decode_key(root).unwrap().unwrap()).unwrap();
         let file = writer.finish().unwrap();
         let mut file = rdb::RdbReader::open(&file[..], 1 << 30).unwrap();
         let Some(RdbItem::Entry(entry)) = file.read_item().unwrap() else { panic!("no key") };

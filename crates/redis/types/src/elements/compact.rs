@@ -28,30 +28,41 @@ pub enum CompactEncoding {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct CompactState {
+pub struct CompactEncodingState {
     pub encoding: CompactEncoding,
     /// An upper bound on the insertion numbers of all elements in the collection.
     pub last: InsertionOrder,
 }
 
-impl CompactState {
+impl CompactEncodingState {
     pub(super) const LENGTH: usize = 3;
 
     /// Creates the state for a compact collection. `insertion_count` is the number of elements that
     /// have been assigned a position in the insertion order so far.
-    pub(crate) fn new(encoding: CompactEncoding, insertion_count: usize) -> Option<CompactState> {
-        Some(CompactState { encoding, last: InsertionOrder(insertion_count.try_into().ok()?) })
+    pub(crate) fn new(
+        encoding: CompactEncoding,
+        insertion_count: usize,
+    ) -> Option<CompactEncodingState> {
+        Some(CompactEncodingState {
+            encoding,
+            last: InsertionOrder(insertion_count.try_into().ok()?),
+        })
     }
 
-    pub(super) fn encode(self) -> [u8; CompactState::LENGTH] {
+    pub(super) fn encode(self) -> [u8; CompactEncodingState::LENGTH] {
         let [high, low] = self.last.0.to_be_bytes();
         [self.encoding as u8, high, low]
     }
 
-    pub(super) fn decode([number, high, low]: [u8; CompactState::LENGTH]) -> Option<CompactState> {
+    pub(super) fn decode(
+        [number, high, low]: [u8; CompactEncodingState::LENGTH],
+    ) -> Option<CompactEncodingState> {
         let all =
             [CompactEncoding::Listpack, CompactEncoding::ExpiringListpack, CompactEncoding::Intset];
-        CompactState::new(*all.get(usize::from(number))?, u16::from_be_bytes([high, low]).into())
+        CompactEncodingState::new(
+            *all.get(usize::from(number))?,
+            u16::from_be_bytes([high, low]).into(),
+        )
     }
 
     /// Returns whether insertion numbers are running out, so that the collection must be rewritten
@@ -67,7 +78,7 @@ impl CompactState {
         part: CollectionPart,
         suffix: &[u8],
         value: &[u8],
-    ) -> Option<CompactState> {
+    ) -> Option<CompactEncodingState> {
         let (encoding, length) = match (part, self.encoding) {
             (CollectionPart::Expiring, _) => {
                 (CompactEncoding::ExpiringListpack, value.len().saturating_sub(8))
@@ -80,7 +91,7 @@ impl CompactState {
             (_, encoding) => (encoding, value.len()),
         };
         (decode_name_suffix(suffix).len().max(length) <= MAX_LISTPACK_TEXT)
-            .then_some(CompactState { encoding, ..self })
+            .then_some(CompactEncodingState { encoding, ..self })
     }
 
     /// Returns Redis's default limit on the number of elements for this type and encoding.
@@ -112,13 +123,13 @@ impl CompactState {
         (arrival, number.unwrap_or(0))
     }
 
-    /// Sorts the elements into the [order](CompactState::sort_key) in which Redis would return
+    /// Sorts the elements into the [order](CompactEncodingState::sort_key) in which Redis would return
     /// them.
     pub fn sort_in_redis_order(
         mut all: Vec<(Element, InsertionOrder)>,
     ) -> impl Iterator<Item = Element> {
         all.sort_by_cached_key(|(element, arrival)| {
-            CompactState::sort_key(element.as_element_ref(), *arrival)
+            CompactEncodingState::sort_key(element.as_element_ref(), *arrival)
         });
         all.into_iter().map(|(element, _)| element)
     }

@@ -13,7 +13,7 @@
 
 use aryavarth::{UnixMillis, ValueTag};
 
-use super::{CollectionId, CompactState};
+use super::{CollectionId, CompactEncodingState};
 use crate::types::{ModuleType, is_root};
 
 const FORM: u8 = 1;
@@ -49,7 +49,7 @@ impl CollectionId {
     pub fn encode_root(
         self,
         last_expiry: Option<UnixMillis>,
-        compact: Option<CompactState>,
+        compact: Option<CompactEncodingState>,
     ) -> Vec<u8> {
         let mut root = last_expiry.map_or_else(
             || self.encode_plain_root().to_vec(),
@@ -85,10 +85,11 @@ impl CollectionId {
         let length = match form {
             FORM => LENGTH,
             EXPIRING_FORM => EXPIRING_LENGTH,
-            COMPACT_FORM => compact_state_from_root(root).map(|_| LENGTH + CompactState::LENGTH)?,
-            COMPACT_EXPIRING_FORM => {
-                compact_state_from_root(root).map(|_| EXPIRING_LENGTH + CompactState::LENGTH)?
+            COMPACT_FORM => {
+                compact_state_from_root(root).map(|_| LENGTH + CompactEncodingState::LENGTH)?
             }
+            COMPACT_EXPIRING_FORM => compact_state_from_root(root)
+                .map(|_| EXPIRING_LENGTH + CompactEncodingState::LENGTH)?,
             ModuleType::FIRST_NUMBER.. => root.len(),
             _ => return None,
         };
@@ -123,9 +124,9 @@ pub fn last_field_deadline(root: &[u8]) -> Option<UnixMillis> {
 /// Returns the compact encoding state in a root, or `None` if Redis would not encode this
 /// collection compactly.
 #[inline]
-pub fn compact_state_from_root(root: &[u8]) -> Option<CompactState> {
+pub fn compact_state_from_root(root: &[u8]) -> Option<CompactEncodingState> {
     root.first().filter(|form| matches!(**form, COMPACT_FORM | COMPACT_EXPIRING_FORM))?;
-    CompactState::decode(*root.last_chunk()?)
+    CompactEncodingState::decode(*root.last_chunk()?)
 }
 
 /// Returns the expiration time set on a large collection's key. This can differ from the record's

@@ -21,7 +21,7 @@ use super::rdb::{self, Object};
 use super::table::{InsertionOrderedMap, TextSpan};
 use super::types::{Collection, RedisConvertible, ValueType};
 use super::validity::{self, ValueValidationError};
-use crate::elements::{CompactEncoding, CompactState, MAX_LISTPACK_TEXT};
+use crate::elements::{CompactEncoding, CompactEncodingState, MAX_LISTPACK_TEXT};
 
 /// The latest field expiration time that Redis supports, in Unix milliseconds.
 pub const LATEST_DEADLINE: u64 = (1 << 46) - 1;
@@ -29,7 +29,7 @@ pub const LATEST_DEADLINE: u64 = (1 << 46) - 1;
 /// Maximum number of fields in a listpack-encoded hash, corresponding to Redis's
 /// `hash-max-listpack-entries`.
 const MAX_LISTPACK_FIELDS: usize =
-    CompactState::capacity(ValueType::Hash, CompactEncoding::Listpack);
+    CompactEncodingState::capacity(ValueType::Hash, CompactEncoding::Listpack);
 
 /// The encoding that Redis would use for a hash, which never reverts to a more compact one. The
 /// discriminants are persisted in the log.
@@ -158,13 +158,15 @@ impl Collection for Hash {
         last.filter(|at| at.0 > 0)
     }
 
-    fn compact(&self) -> Option<CompactState> {
+    fn compact(&self) -> Option<CompactEncodingState> {
         match self.encoding {
-            Encoding::Listpack => CompactState::new(CompactEncoding::Listpack, self.fields.len()),
+            Encoding::Listpack => {
+                CompactEncodingState::new(CompactEncoding::Listpack, self.fields.len())
+            }
             // Reserve two positions in the insertion order for each field, because an expiring
             // field is stored as two elements.
             Encoding::ExpiringListpack => {
-                CompactState::new(CompactEncoding::ExpiringListpack, 2 * self.fields.len())
+                CompactEncodingState::new(CompactEncoding::ExpiringListpack, 2 * self.fields.len())
             }
             Encoding::Hashtable => None,
         }

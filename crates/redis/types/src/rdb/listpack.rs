@@ -18,7 +18,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::listpack::Item;
+    use crate::listpack::ListpackItem;
     use crate::rdb::read::unpack_items;
 
     /// The count stored in a listpack header when the number of items does not fit in 16 bits.
@@ -33,13 +33,13 @@ mod tests {
         let numbers: Vec<i64> = numbers.chain([i64::MIN, i64::MAX]).collect();
         let strings = [0, 1, 63, 64, 125, 126, 127, 4095, 4096, 16_380, 16_384, 2_097_150];
         let strings: Vec<Vec<u8>> = strings.map(|length| vec![b'x'; length]).to_vec();
-        let numbers = numbers.into_iter().map(Item::Integer);
-        let expected = numbers.chain(strings.iter().map(|value| Item::Text(value)));
+        let numbers = numbers.into_iter().map(ListpackItem::Integer);
+        let expected = numbers.chain(strings.iter().map(|value| ListpackItem::Text(value)));
         let mut packed = listpack::new_empty();
         listpack::append(&mut packed, expected.clone());
         assert_eq!(
             unpack_items(&packed, for_each_item),
-            Some(expected.map(Item::to_vec).collect())
+            Some(expected.map(ListpackItem::to_vec).collect())
         );
     }
 

@@ -6,7 +6,7 @@ use super::string::Reader;
 use super::ziplist;
 use super::{listpack, module};
 use crate::integer;
-use crate::listpack::Item;
+use crate::listpack::ListpackItem;
 
 /// The types of values in the RDB format.
 pub(super) mod kind {
@@ -140,7 +140,7 @@ fn strings(reader: &mut Reader<'_>) -> Option<Vec<Vec<u8>>> {
 
 /// A callback that receives each item of a packed string. It returns `None` if there is not enough
 /// memory for the item.
-pub(super) type PackedItemSink<'t> = dyn FnMut(Item<'_>) -> Option<()> + 't;
+pub(super) type PackedItemSink<'t> = dyn FnMut(ListpackItem<'_>) -> Option<()> + 't;
 /// A decoder that passes each item of a packed string to a callback. It returns `None` if the
 /// string is malformed.
 type Unpack = fn(&[u8], &mut PackedItemSink<'_>) -> Option<()>;

@@ -11,7 +11,7 @@
 //! ```
 
 use super::read::PackedItemSink;
-use crate::listpack::{Item, decode_signed_le};
+use crate::listpack::{ListpackItem, decode_signed_le};
 
 const HEADER_LENGTH: usize = 10;
 const END: u8 = 0xff;
@@ -53,14 +53,14 @@ pub(super) fn for_each_ziplist_element(
 }
 
 /// Decodes one ziplist element and returns it with its encoded length.
-fn element(bytes: &[u8]) -> Option<(Item<'_>, usize)> {
+fn element(bytes: &[u8]) -> Option<(ListpackItem<'_>, usize)> {
     let number = |length: usize| {
         let number = decode_signed_le(bytes.get(1..1 + length)?);
-        Some((Item::Integer(number), 1 + length))
+        Some((ListpackItem::Integer(number), 1 + length))
     };
     let string = |start: usize, length: usize| {
         let end = start.checked_add(length)?;
-        Some((Item::Text(bytes.get(start..end)?), end))
+        Some((ListpackItem::Text(bytes.get(start..end)?), end))
     };
     let first = *bytes.first()?;
     match first {
@@ -75,7 +75,7 @@ fn element(bytes: &[u8]) -> Option<(Item<'_>, usize)> {
         0xe0 => number(8),
         0xf0 => number(3),
         0xfe => number(1),
-        0xf1..=0xfd => Some((Item::Integer(i64::from(first) - 0xf1), 1)),
+        0xf1..=0xfd => Some((ListpackItem::Integer(i64::from(first) - 0xf1), 1)),
         _ => None,
     }
 }
@@ -97,7 +97,7 @@ pub(super) fn for_each_intset_integer(
     if !numbers.clone().is_sorted_by(|one, next| one < next) {
         return None;
     }
-    numbers.map(Item::Integer).try_for_each(on_integer)
+    numbers.map(ListpackItem::Integer).try_for_each(on_integer)
 }
 
 /// Calls `visit` alternately with the names and values of a zipmap. Like
@@ -111,8 +111,8 @@ pub(super) fn for_each_zipmap_item(bytes: &[u8], visit: &mut PackedItemSink<'_>)
         let (length, after) = map_length(after)?;
         let (unused, after) = after.split_first()?;
         let (value, after) = after.split_at_checked(length)?;
-        visit(Item::Text(name))?;
-        visit(Item::Text(value))?;
+        visit(ListpackItem::Text(name))?;
+        visit(ListpackItem::Text(value))?;
         rest = after.get(usize::from(*unused)..)?;
         count += 1;
     }
@@ -156,9 +156,9 @@ mod tests {
         packed.extend_from_slice(&(length - 3).to_le_bytes());
         packed.extend_from_slice(&[10, 0]);
         packed.extend_from_slice(&body);
-        let numbers = [-32_768, -2_147_483_648, 1, -1, -128, 0, 12].map(Item::Integer);
-        let strings = [&b"a"[..], &long, b"ab"].map(Item::Text);
-        let expected = strings.into_iter().chain(numbers).map(Item::to_vec);
+        let numbers = [-32_768, -2_147_483_648, 1, -1, -128, 0, 12].map(ListpackItem::Integer);
+        let strings = [&b"a"[..], &long, b"ab"].map(ListpackItem::Text);
+        let expected = strings.into_iter().chain(numbers).map(ListpackItem::to_vec);
         assert_eq!(unpack_items(&packed, for_each_ziplist_element), Some(expected.collect()));
         for cut in 0..packed.len() {
             assert_eq!(unpack_items(&packed[..cut], for_each_ziplist_element), None, "{cut} bytes");

@@ -24,14 +24,15 @@ use super::rdb::Object;
 use super::table::{InsertionOrderedMap, TextSpan};
 use super::types::{Collection, RedisConvertible, ValueType};
 use super::validity::{self, ValueValidationError};
-use crate::elements::{CompactEncoding, CompactState, MAX_LISTPACK_TEXT};
+use crate::elements::{CompactEncoding, CompactEncodingState, MAX_LISTPACK_TEXT};
 
 /// Maximum number of members in an intset, corresponding to Redis's `set-max-intset-entries`.
-const MAX_INTSET_MEMBERS: usize = CompactState::capacity(ValueType::Set, CompactEncoding::Intset);
+const MAX_INTSET_MEMBERS: usize =
+    CompactEncodingState::capacity(ValueType::Set, CompactEncoding::Intset);
 /// Maximum number of members in a listpack-encoded set, corresponding to Redis's
 /// `set-max-listpack-entries`.
 const MAX_LISTPACK_MEMBERS: usize =
-    CompactState::capacity(ValueType::Set, CompactEncoding::Listpack);
+    CompactEncodingState::capacity(ValueType::Set, CompactEncoding::Listpack);
 
 /// The encoding that Redis would use for a set, which never reverts to a more compact one. The
 /// discriminants are persisted in the log.
@@ -171,10 +172,10 @@ impl Collection for Set {
         Set::is_empty(self)
     }
 
-    fn compact(&self) -> Option<CompactState> {
+    fn compact(&self) -> Option<CompactEncodingState> {
         match self.encoding {
-            Encoding::Intset => CompactState::new(CompactEncoding::Intset, 0),
-            Encoding::Listpack => CompactState::new(CompactEncoding::Listpack, self.len()),
+            Encoding::Intset => CompactEncodingState::new(CompactEncoding::Intset, 0),
+            Encoding::Listpack => CompactEncodingState::new(CompactEncoding::Listpack, self.len()),
             Encoding::Hashtable => None,
         }
     }

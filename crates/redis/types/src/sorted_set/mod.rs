@@ -24,12 +24,12 @@ use super::elements::{
 use super::rdb::Object;
 use super::types::{Collection, RedisConvertible, ValueType};
 use super::validity::{self, ValueValidationError};
-use crate::elements::{CompactEncoding, CompactState, MAX_LISTPACK_TEXT};
+use crate::elements::{CompactEncoding, CompactEncodingState, MAX_LISTPACK_TEXT};
 
 /// Maximum number of members in a listpack-encoded sorted set, corresponding to Redis's
 /// `zset-max-listpack-entries`.
 const MAX_LISTPACK_MEMBERS: usize =
-    CompactState::capacity(ValueType::SortedSet, CompactEncoding::Listpack);
+    CompactEncodingState::capacity(ValueType::SortedSet, CompactEncoding::Listpack);
 
 /// A fully decoded sorted set.
 #[derive(Clone, Debug, Default)]
@@ -108,7 +108,7 @@ impl ZaddCondition {
     ///
     /// # Errors
     /// Returns [`NotANumber`] if the sum is NaN.
-    pub fn increment(self, old: Option<f64>, by: f64) -> Result<Option<f64>, NotANumber> {
+    pub fn incremented_score(self, old: Option<f64>, by: f64) -> Result<Option<f64>, NotANumber> {
         let score = old.map_or(by, |old| old + by);
         if score.is_nan() && self.presence != PresenceCondition::Absent {
             return Err(NotANumber);
@@ -228,8 +228,8 @@ impl Collection for SortedSet {
         self.entries.is_empty()
     }
 
-    fn compact(&self) -> Option<CompactState> {
-        CompactState::new(CompactEncoding::Listpack, 0).filter(|_| !self.is_skiplist)
+    fn compact(&self) -> Option<CompactEncodingState> {
+        CompactEncodingState::new(CompactEncoding::Listpack, 0).filter(|_| !self.is_skiplist)
     }
 
     fn into_compact(self, _: CompactEncoding) -> SortedSet {

@@ -57,10 +57,13 @@ fn conditions() {
 #[test]
 fn increments() {
     let absent = ZaddCondition { presence: PresenceCondition::Absent, ..UNCONDITIONAL };
-    assert_eq!(UNCONDITIONAL.increment(Some(f64::INFINITY), f64::NEG_INFINITY), Err(NotANumber));
-    assert_eq!(absent.increment(Some(f64::INFINITY), f64::NEG_INFINITY), Ok(None));
-    assert_eq!(UNCONDITIONAL.increment(None, 2.5), Ok(Some(2.5)));
-    assert_eq!(UNCONDITIONAL.increment(Some(2.5), 0.0), Ok(Some(2.5)));
+    assert_eq!(
+        UNCONDITIONAL.incremented_score(Some(f64::INFINITY), f64::NEG_INFINITY),
+        Err(NotANumber)
+    );
+    assert_eq!(absent.incremented_score(Some(f64::INFINITY), f64::NEG_INFINITY), Ok(None));
+    assert_eq!(UNCONDITIONAL.incremented_score(None, 2.5), Ok(Some(2.5)));
+    assert_eq!(UNCONDITIONAL.incremented_score(Some(2.5), 0.0), Ok(Some(2.5)));
 }
 
 #[test]

@@ -18,7 +18,7 @@ use std::borrow::Cow;
 
 use self::pieces::PiecePosition;
 use super::id::StreamId;
-use crate::listpack::{self, Item, Items};
+use crate::listpack::{self, Items, ListpackItem};
 
 /// The block size limit in bytes. An entry that would reach it starts a new block.
 const MAX_BLOCK_BYTES: usize = 4096;
@@ -88,9 +88,12 @@ impl<'a> Block<'a> {
     /// Creates a block with a single entry. `fields` alternates between names and values.
     pub fn new(id: StreamId, fields: &[&[u8]]) -> Block<'a> {
         let mut items = listpack::new_empty();
-        let counts = [1, 0, fields.len() as i64 / 2].map(Item::Integer);
-        let names = fields.iter().step_by(2).map(|name| Item::from_bytes(name));
-        listpack::append(&mut items, counts.into_iter().chain(names).chain([Item::Integer(0)]));
+        let counts = [1, 0, fields.len() as i64 / 2].map(ListpackItem::Integer);
+        let names = fields.iter().step_by(2).map(|name| ListpackItem::from_bytes(name));
+        listpack::append(
+            &mut items,
+            counts.into_iter().chain(names).chain([ListpackItem::Integer(0)]),
+        );
         let origin = PiecePosition::at_block_start(id);
         let mut block = Block { first_id: id, origin, items: Cow::Owned(items), is_changed: true };
         block.write(id, fields, SAME_NAMES);
@@ -120,7 +123,7 @@ impl<'a> Block<'a> {
         let mut items = Items::from_listpack(&self.items);
         // Redis requires the live count to be integer-encoded, although it accepts strings for the
         // other numbers.
-        let Item::Integer(live) = items.next()? else { return None };
+        let ListpackItem::Integer(live) = items.next()? else { return None };
         let live = usize::try_from(live).ok()?;
         let deleted = number(&mut items)?;
         let names = number(&mut items)?;
@@ -256,7 +259,10 @@ impl<'a> Block<'a> {
         let mut items = Items::from_listpack(&self.items);
         items.skip_items(2);
         items.next_count() == fields.len() / 2
-            && fields.iter().step_by(2).all(|name| items.next() == Some(Item::from_bytes(name)))
+            && fields
+                .iter()
+                .step_by(2)
+                .all(|name| items.next() == Some(ListpackItem::from_bytes(name)))
     }
 
     fn write(&mut self, id: StreamId, fields: &[&[u8]], flags: i64) {
@@ -268,12 +274,12 @@ impl<'a> Block<'a> {
         let pairs = fields.len() / 2;
         let (number, texts, step) = match flags {
             SAME_NAMES => (None, &fields[1..], 2),
-            _ => (Some(Item::Integer(pairs as i64)), fields, 1),
+            _ => (Some(ListpackItem::Integer(pairs as i64)), fields, 1),
         };
         let length = head.len() + usize::from(number.is_some()) + texts.len().div_ceil(step);
-        let texts = texts.iter().step_by(step).map(|text| Item::from_bytes(text));
-        let head = head.map(Item::Integer).into_iter().chain(number);
-        let items = head.chain(texts).chain([Item::Integer(length as i64)]);
+        let texts = texts.iter().step_by(step).map(|text| ListpackItem::from_bytes(text));
+        let head = head.map(ListpackItem::Integer).into_iter().chain(number);
+        let items = head.chain(texts).chain([ListpackItem::Integer(length as i64)]);
         listpack::append(self.items.to_mut(), items);
     }
 
@@ -288,7 +294,7 @@ impl<'a> Block<'a> {
     }
 
     /// Iterates over the entries in order, skipping deleted ones.
-    pub fn live_entries(&self) -> impl Iterator<Item = Entry<'_>> {
+    pub fn live_entries(&self) -> impl Iterator<Item = StreamBlockEntry<'_>> {
         self.entries().filter(|entry| !entry.is_deleted())
     }
 
@@ -322,7 +328,7 @@ impl<'a> Block<'a> {
 
 /// An entry of a stream.
 #[derive(Clone, Debug)]
-pub struct Entry<'a> {
+pub struct StreamBlockEntry<'a> {
     pub id: StreamId,
     /// Number of fields.
     pub count: usize,
@@ -334,13 +340,13 @@ pub struct Entry<'a> {
     values: Items<'a>,
 }
 
-impl<'a> Entry<'a> {
+impl<'a> StreamBlockEntry<'a> {
     pub(super) fn is_deleted(&self) -> bool {
         self.flags & DELETED != 0
     }
 
     /// Iterates over the entry's field names and values, alternating between them.
-    pub fn fields(&self) -> impl Iterator<Item = Item<'a>> + use<'a> {
+    pub fn fields(&self) -> impl Iterator<Item = ListpackItem<'a>> + use<'a> {
         let mut names = self.names.clone();
         let mut values = self.values.clone();
         (0..2 * self.count).map_while(move |number| match &mut names {
@@ -360,9 +366,9 @@ pub struct Entries<'a> {
 }
 
 impl<'a> Iterator for Entries<'a> {
-    type Item = Entry<'a>;
+    type Item = StreamBlockEntry<'a>;
 
-    fn next(&mut self) -> Option<Entry<'a>> {
+    fn next(&mut self) -> Option<StreamBlockEntry<'a>> {
         let position = self.rest.position();
         let flags = self.rest.next_integer()?;
         let millis = self.rest.next_integer()?;
@@ -378,6 +384,6 @@ impl<'a> Iterator for Entries<'a> {
         };
         let values = self.rest.clone();
         self.rest.skip_items(items.saturating_add(1))?;
-        Some(Entry { id, count, flags, position, names, values })
+        Some(StreamBlockEntry { id, count, flags, position, names, values })
     }
 }

@@ -38,7 +38,7 @@ use std::collections::VecDeque;
 
 use super::group::{self, Consumer, Group, Groups, PendingEntry};
 use super::{
-    Block, IdempotentProducers, MessageIndex, NotLoaded, StoredGroups, Stream, StreamId,
+    Block, IdempotentProducers, MessageIndexKind, NotLoaded, StoredGroups, Stream, StreamId,
     TrackedMessage,
 };
 use crate::elements::{
@@ -150,7 +150,7 @@ pub enum ElementKey<'k> {
     Delivery(PendingList<'k>, i64, StreamId),
     /// A tombstone for a removed pending list whose elements may not have been cleaned up yet.
     Removed(PendingList<'k>),
-    Sent(MessageIndex, TrackedMessage<'k>),
+    Sent(MessageIndexKind, TrackedMessage<'k>),
 }
 
 impl<'k> ElementKey<'k> {
@@ -364,8 +364,8 @@ impl Stream<'static> {
                 owner.not_loaded = owner.not_loaded.saturating_sub(1);
                 group.pending.insert(id, PendingEntry { consumer, delivered_at, deliveries });
             }
-            ElementKey::Sent(MessageIndex::Name, sent) => {
-                let sent = sent.with_value(MessageIndex::Name, value)?;
+            ElementKey::Sent(MessageIndexKind::Name, sent) => {
+                let sent = sent.with_value(MessageIndexKind::Name, value)?;
                 if let Some(producers) = self.producers.as_mut().filter(|it| it.epoch == sent.epoch)
                 {
                     producers.ids.insert(sent.message(), sent.id);
@@ -558,7 +558,7 @@ impl Stream<'static> {
         }
         for sent in self.producers.iter().flat_map(|producers| producers.tracked_messages()) {
             sent.fits_in_element_key().then_some(())?;
-            for by in MessageIndex::ALL {
+            for by in MessageIndexKind::ALL {
                 put(ElementKey::Sent(by, sent), sent.element_value(by).into());
             }
         }

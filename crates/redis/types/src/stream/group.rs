@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 
 use super::id::StreamId;
-use crate::listpack::{self, Item, Items};
+use crate::listpack::{self, Items, ListpackItem};
 
 /// A stream's consumer groups, keyed by name.
 pub type Groups = BTreeMap<Vec<u8>, Group>;
@@ -189,7 +189,7 @@ fn decode_group(items: &mut Items<'_>) -> Option<Group> {
 pub fn encode(groups: &Groups) -> Vec<u8> {
     let mut pack = listpack::new_empty();
     for (name, group) in groups {
-        listpack::append(&mut pack, [Item::from_bytes(name)]);
+        listpack::append(&mut pack, [ListpackItem::from_bytes(name)]);
         append(&mut pack, group, &group.consumers, &group.pending);
     }
     pack
@@ -211,13 +211,13 @@ fn append(
     let consumers = consumers.iter().flat_map(|consumer| {
         let active_at = consumer.active_at.unwrap_or(-1);
         [
-            Item::from_bytes(&consumer.name),
-            Item::Integer(consumer.seen_at),
-            Item::Integer(active_at),
+            ListpackItem::from_bytes(&consumer.name),
+            ListpackItem::Integer(consumer.seen_at),
+            ListpackItem::Integer(active_at),
         ]
     });
-    let count = Item::Integer(pending.len() as i64);
-    let items = numbers.map(Item::Integer).into_iter().chain(consumers).chain([count]);
+    let count = ListpackItem::Integer(pending.len() as i64);
+    let items = numbers.map(ListpackItem::Integer).into_iter().chain(consumers).chain([count]);
     listpack::append(pack, items.chain(encode_pending(pending)));
 }
 
@@ -229,7 +229,7 @@ pub fn encode_group_record(group: &Group) -> Vec<u8> {
     pack.extend_from_slice(listpack::EMPTY);
     append(&mut pack, group, &[], &BTreeMap::new());
     let numbers = [group.generation as i64, i64::from(group.is_ordered)];
-    listpack::append(&mut pack, numbers.map(Item::Integer));
+    listpack::append(&mut pack, numbers.map(ListpackItem::Integer));
     pack
 }
 
@@ -243,7 +243,9 @@ pub fn decode_group_record(pack: &[u8]) -> Option<Group> {
     Some(group)
 }
 
-fn encode_pending(pending: &BTreeMap<StreamId, PendingEntry>) -> impl Iterator<Item = Item<'_>> {
+fn encode_pending(
+    pending: &BTreeMap<StreamId, PendingEntry>,
+) -> impl Iterator<Item = ListpackItem<'_>> {
     let mut millis = 0;
     let mut delivered_at = 0;
     pending.iter().flat_map(move |(id, pending)| {
@@ -255,6 +257,6 @@ fn encode_pending(pending: &BTreeMap<StreamId, PendingEntry>) -> impl Iterator<I
             pending.deliveries,
         ];
         (millis, delivered_at) = (id.millis, pending.delivered_at);
-        numbers.map(Item::Integer)
+        numbers.map(ListpackItem::Integer)
     })
 }

@@ -40,7 +40,7 @@ mod tests;
 use std::borrow::Cow;
 use std::collections::VecDeque;
 
-pub use self::block::{Block, BlockIdSummary, BlockSizeLimits, BlockSummary, Entry};
+pub use self::block::{Block, BlockIdSummary, BlockSizeLimits, BlockSummary, StreamBlockEntry};
 pub use self::deletion::{DeletionPolicy, PerEntryTrimmer};
 pub use self::elements::{
     ElementKey, GROUP_KEYS, LoadedElement, MAX_GROUP_NAME_LENGTH, MAX_INDEXED_GROUP_NAME_LENGTH,
@@ -55,7 +55,7 @@ pub use self::producers::{
 };
 pub use self::progress::StreamBounds;
 pub use self::released::{RELEASE_COUNTER_LIMIT, RELEASED_ENTRY_HOLDER};
-pub use self::sent::{MAX_MESSAGE_ID_LENGTH, MessageIndex, TrackedMessage};
+pub use self::sent::{MAX_MESSAGE_ID_LENGTH, MessageIndexKind, TrackedMessage};
 pub(crate) use self::tally::StreamConsistencyCheck;
 pub use self::trim::{TrimOptions, TrimPrecision, TrimProgress, TrimThreshold};
 
@@ -224,7 +224,11 @@ impl<'a> Stream<'a> {
     }
 
     /// Iterates over the entries with IDs from `from` to `to`, inclusive.
-    pub fn range(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = Entry<'_>> {
+    pub fn range(
+        &self,
+        from: StreamId,
+        to: StreamId,
+    ) -> impl Iterator<Item = StreamBlockEntry<'_>> {
         let first = self.find_block_piece_index(from).unwrap_or(0);
         let entries = self.blocks.range(first..).flat_map(Block::live_entries);
         let entries = entries.skip_while(move |entry| entry.id < from);
@@ -232,7 +236,11 @@ impl<'a> Stream<'a> {
     }
 
     /// Like [`range`](Stream::range), but iterates in descending ID order.
-    pub fn range_rev(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = Entry<'_>> {
+    pub fn range_rev(
+        &self,
+        from: StreamId,
+        to: StreamId,
+    ) -> impl Iterator<Item = StreamBlockEntry<'_>> {
         let end = self.blocks.partition_point(|block| block.first_id <= to);
         let entries = self.blocks.range(..end).rev().flat_map(|block| {
             let mut entries: Vec<_> = block.live_entries().collect();
@@ -244,15 +252,15 @@ impl<'a> Stream<'a> {
     }
 
     /// Returns the entry with this ID, if it exists.
-    pub fn entry(&self, id: StreamId) -> Option<Entry<'_>> {
+    pub fn entry(&self, id: StreamId) -> Option<StreamBlockEntry<'_>> {
         self.range(id, id).next()
     }
 
-    pub fn first(&self) -> Option<Entry<'_>> {
+    pub fn first(&self) -> Option<StreamBlockEntry<'_>> {
         self.range(StreamId::MIN, StreamId::MAX).next()
     }
 
-    pub fn last(&self) -> Option<Entry<'_>> {
+    pub fn last(&self) -> Option<StreamBlockEntry<'_>> {
         self.range_rev(StreamId::MIN, StreamId::MAX).next()
     }
 

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::fmt;
 
 use super::exchange::{from_rdb_id, to_rdb_id};
-use super::{Block, Entry, Stream, StreamId};
+use super::{Block, Stream, StreamBlockEntry, StreamId};
 use crate::rdb::{EntryId, StreamEntry};
 use crate::validity::{ValueValidationError, ensure_valid};
 
@@ -121,7 +121,7 @@ impl StreamEntries {
     }
 }
 
-fn unpack(entry: &Entry<'_>) -> StreamEntry {
+fn unpack(entry: &StreamBlockEntry<'_>) -> StreamEntry {
     let mut texts = entry.fields().map(|item| item.text().into_owned());
     let mut fields = Vec::with_capacity(entry.count);
     while let (Some(name), Some(value)) = (texts.next(), texts.next()) {

@@ -22,15 +22,15 @@ type Suffixes = (Vec<u8>, Vec<u8>);
 
 /// One of the three indexes in which an idempotent message is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MessageIndex {
+pub enum MessageIndexKind {
     Name = 5,
     Producer = 6,
     Age = 7,
 }
 
-impl MessageIndex {
-    pub const ALL: [MessageIndex; 3] =
-        [MessageIndex::Name, MessageIndex::Producer, MessageIndex::Age];
+impl MessageIndexKind {
+    pub const ALL: [MessageIndexKind; 3] =
+        [MessageIndexKind::Name, MessageIndexKind::Producer, MessageIndexKind::Age];
 
     fn prefix(self, epoch: u64) -> Vec<u8> {
         [&[self as u8][..], &epoch.to_be_bytes()].concat()
@@ -43,7 +43,7 @@ pub struct TrackedMessage<'k> {
     pub epoch: u64,
     pub producer: &'k [u8],
     pub name: &'k [u8],
-    /// The ID of the message's stream entry. The [name index](MessageIndex::Name) stores it in the
+    /// The ID of the message's stream entry. The [name index](MessageIndexKind::Name) stores it in the
     /// value instead of the key.
     pub id: StreamId,
 }
@@ -62,42 +62,52 @@ impl<'k> TrackedMessage<'k> {
         self.producer.len() + self.name.len() <= MAX_MESSAGE_ID_LENGTH
     }
 
-    pub fn key_suffix(self, index_kind: MessageIndex) -> Vec<u8> {
+    pub fn key_suffix(self, index_kind: MessageIndexKind) -> Vec<u8> {
         let prefix = index_kind.prefix(self.epoch);
         let producer = sized(self.producer);
         let id = sortable_id_bytes(self.id);
         match index_kind {
-            MessageIndex::Name => [&prefix[..], &producer, self.name].concat(),
-            MessageIndex::Producer => [&prefix[..], &producer, &id, self.name].concat(),
-            MessageIndex::Age => [&prefix[..], &id, &producer, self.name].concat(),
+            MessageIndexKind::Name => [&prefix[..], &producer, self.name].concat(),
+            MessageIndexKind::Producer => [&prefix[..], &producer, &id, self.name].concat(),
+            MessageIndexKind::Age => [&prefix[..], &id, &producer, self.name].concat(),
         }
     }
 
-    pub fn element_value(self, index: MessageIndex) -> Vec<u8> {
-        if index == MessageIndex::Name { sortable_id_bytes(self.id).to_vec() } else { Vec::new() }
+    pub fn element_value(self, index: MessageIndexKind) -> Vec<u8> {
+        if index == MessageIndexKind::Name {
+            sortable_id_bytes(self.id).to_vec()
+        } else {
+            Vec::new()
+        }
     }
 
     /// Takes a message that was parsed from an element's key suffix, and fills in the part that is
     /// stored in the element's value. Returns `None` if the value is malformed.
-    pub fn with_value(self, index_kind: MessageIndex, value: &[u8]) -> Option<TrackedMessage<'k>> {
+    pub fn with_value(
+        self,
+        index_kind: MessageIndexKind,
+        value: &[u8],
+    ) -> Option<TrackedMessage<'k>> {
         match index_kind {
-            MessageIndex::Name => Some(TrackedMessage { id: parse_sortable_id(value)?, ..self }),
+            MessageIndexKind::Name => {
+                Some(TrackedMessage { id: parse_sortable_id(value)?, ..self })
+            }
             _ => value.is_empty().then_some(self),
         }
     }
 
     /// Parses a key suffix from one of the message indexes. Returns `None` for any other suffix.
-    pub fn parse(suffix: &'k [u8]) -> Option<(MessageIndex, TrackedMessage<'k>)> {
+    pub fn parse(suffix: &'k [u8]) -> Option<(MessageIndexKind, TrackedMessage<'k>)> {
         let (kind, rest) = suffix.split_first()?;
-        let by = MessageIndex::ALL.into_iter().find(|by| *by as u8 == *kind)?;
+        let by = MessageIndexKind::ALL.into_iter().find(|by| *by as u8 == *kind)?;
         let (epoch, mut rest) = rest.split_first_chunk()?;
         let mut id = StreamId::MIN;
-        if by == MessageIndex::Age {
+        if by == MessageIndexKind::Age {
             id = parse_sortable_id(rest.split_off(..StreamId::LENGTH)?)?;
         }
         let (length, mut rest) = rest.split_first_chunk()?;
         let producer = rest.split_off(..usize::from(u16::from_be_bytes(*length)))?;
-        if by == MessageIndex::Producer {
+        if by == MessageIndexKind::Producer {
             id = parse_sortable_id(rest.split_off(..StreamId::LENGTH)?)?;
         }
         Some((by, TrackedMessage { epoch: u64::from_be_bytes(*epoch), producer, name: rest, id }))
@@ -106,22 +116,25 @@ impl<'k> TrackedMessage<'k> {
     /// Returns the key range of expired messages: those from earlier epochs and those with IDs
     /// below `oldest`.
     pub fn expired_key_range(epoch: u64, oldest: StreamId) -> Suffixes {
-        (MessageIndex::Age.prefix(0), TrackedMessage::unexpired_key_range(epoch, oldest).0)
+        (MessageIndexKind::Age.prefix(0), TrackedMessage::unexpired_key_range(epoch, oldest).0)
     }
 
     /// Returns the key range of unexpired messages: those in `epoch` with IDs of at least `oldest`.
     pub fn unexpired_key_range(epoch: u64, oldest: StreamId) -> Suffixes {
-        from_id(MessageIndex::Age.prefix(epoch), oldest)
+        from_id(MessageIndexKind::Age.prefix(epoch), oldest)
     }
 
     /// Returns the key range of one producer's messages with IDs of at least `oldest`.
     pub fn producer_key_range(epoch: u64, producer: &[u8], oldest: StreamId) -> Suffixes {
-        from_id([MessageIndex::Producer.prefix(epoch), sized(producer)].concat(), oldest)
+        from_id([MessageIndexKind::Producer.prefix(epoch), sized(producer)].concat(), oldest)
     }
 
     /// Returns the key range of all messages in `epoch`, grouped by producer.
     pub fn all_producers_key_range(epoch: u64) -> Suffixes {
-        (MessageIndex::Producer.prefix(epoch), prefix_end(MessageIndex::Producer.prefix(epoch)))
+        (
+            MessageIndexKind::Producer.prefix(epoch),
+            prefix_end(MessageIndexKind::Producer.prefix(epoch)),
+        )
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::elements::decode_consumer;
 use super::{
-    Block, ElementKey, MessageIndex, PendingElement, PendingList, Stream, StreamId, group,
+    Block, ElementKey, MessageIndexKind, PendingElement, PendingList, Stream, StreamId, group,
 };
 use crate::elements::{CollectionInconsistency, MultisetChecksum, ensure_consistent};
 
@@ -73,9 +73,9 @@ impl StreamConsistencyCheck {
             | ElementKey::Delivery(list, ..) => {
                 self.unowned.insert((list.group.to_vec(), list.generation));
             }
-            ElementKey::Sent(MessageIndex::Name, sent) => {
-                let sent = sent.with_value(MessageIndex::Name, value).ok_or(MALFORMED)?;
-                for by in [MessageIndex::Producer, MessageIndex::Age] {
+            ElementKey::Sent(MessageIndexKind::Name, sent) => {
+                let sent = sent.with_value(MessageIndexKind::Name, value).ok_or(MALFORMED)?;
+                for by in [MessageIndexKind::Producer, MessageIndexKind::Age] {
                     self.messages.add(&[&sent.key_suffix(by)], 1);
                 }
             }

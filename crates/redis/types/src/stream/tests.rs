@@ -11,7 +11,7 @@ const fn id(millis: u64, sequence: u64) -> StreamId {
     StreamId::new(millis, sequence)
 }
 
-fn fields(entry: &Entry<'_>) -> Vec<Vec<u8>> {
+fn fields(entry: &StreamBlockEntry<'_>) -> Vec<Vec<u8>> {
     entry.fields().map(|item| item.text().into_owned()).collect()
 }
 
@@ -198,7 +198,7 @@ fn exact(threshold: TrimThreshold) -> TrimOptions {
 
 type Model = Vec<(StreamId, Vec<Vec<u8>>)>;
 
-fn shown<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Model {
+fn shown<'a>(entries: impl Iterator<Item = StreamBlockEntry<'a>>) -> Model {
     entries.map(|entry| (entry.id, fields(&entry))).collect()
 }
 

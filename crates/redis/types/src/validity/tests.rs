@@ -1,7 +1,7 @@
 //! Tests that all formats agree on which values are valid.
 
 use super::*;
-use crate::listpack::{self, Item};
+use crate::listpack::{self, ListpackItem};
 use crate::rdb::{self, EntryId, HashField};
 use crate::stream::{self, StreamId};
 use crate::types::{self, Collection, ValueType};
@@ -18,8 +18,8 @@ fn stored_stream(last_id: u64, block: &[u8]) -> Vec<u8> {
 fn block(items: &str) -> Vec<u8> {
     let mut pack = listpack::new_empty();
     let items = items.split(' ').map(|word| match word.strip_prefix('\'') {
-        Some(text) => Item::Text(text.as_bytes()),
-        None => Item::from_bytes(word.as_bytes()),
+        Some(text) => ListpackItem::Text(text.as_bytes()),
+        None => ListpackItem::from_bytes(word.as_bytes()),
     });
     listpack::append(&mut pack, items);
     pack

@@ -194,7 +194,10 @@ impl LiveIndex {
     ///
     /// # Errors
     /// Fails if `context` aborts the work, a key cannot be read, or the index is too large.
-    pub fn read<'m>(&self, context: &dyn IndexingContext<'m>) -> Result<IndexReadGuard<'_, 'm>> {
+    pub fn catch_up_and_lock<'m>(
+        &self,
+        context: &dyn IndexingContext<'m>,
+    ) -> Result<IndexReadGuard<'_, 'm>> {
         self.catch_up(context).map_err(|error| match (error, self.status().percent as u64) {
             (IndexerError::Search(SearchError::Timeout), percent @ ..100) => {
                 IndexerError::Building { percent }

@@ -80,10 +80,10 @@ impl Expression {
     }
 
     pub fn evaluate(&self, row: &Row, budget: &dyn SearchBudget) -> Result<Value> {
-        self.value(row, budget).map(Cow::into_owned)
+        self.evaluate_borrowed(row, budget).map(Cow::into_owned)
     }
 
-    pub(super) fn value<'v>(
+    pub(super) fn evaluate_borrowed<'v>(
         &'v self,
         row: &'v Row,
         budget: &dyn SearchBudget,
@@ -97,21 +97,25 @@ impl Expression {
             Expression::Property(name) => {
                 return row.get_with_budget(name, budget).map(Cow::Borrowed);
             }
-            Expression::Not(operand) => bool_to_value(!operand.value(row, budget)?.is_truthy()),
+            Expression::Not(operand) => {
+                bool_to_value(!operand.evaluate_borrowed(row, budget)?.is_truthy())
+            }
             Expression::Call(function, arguments) => function.call(arguments, row, budget)?,
             Expression::Chain(first, others) => {
-                let mut left = first.value(row, budget)?;
+                let mut left = first.evaluate_borrowed(row, budget)?;
                 for (sign, right) in others {
                     left = Cow::Owned(match *sign {
-                        "||" => {
-                            bool_to_value(left.is_truthy() || right.value(row, budget)?.is_truthy())
-                        }
-                        "&&" => {
-                            bool_to_value(left.is_truthy() && right.value(row, budget)?.is_truthy())
-                        }
-                        _ => {
-                            apply(sign, left.as_operand(), right.value(row, budget)?.as_operand())?
-                        }
+                        "||" => bool_to_value(
+                            left.is_truthy() || right.evaluate_borrowed(row, budget)?.is_truthy(),
+                        ),
+                        "&&" => bool_to_value(
+                            left.is_truthy() && right.evaluate_borrowed(row, budget)?.is_truthy(),
+                        ),
+                        _ => apply(
+                            sign,
+                            left.as_operand(),
+                            right.evaluate_borrowed(row, budget)?.as_operand(),
+                        )?,
                     });
                 }
                 return Ok(left);

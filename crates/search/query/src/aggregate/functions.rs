@@ -89,7 +89,7 @@ impl Function {
         let mut values = Vec::new();
         let mut bytes = 0;
         for argument in arguments {
-            let value = argument.value(row, memory)?;
+            let value = argument.evaluate_borrowed(row, memory)?;
             bytes += value.memory_usage();
             check_limit(bytes, MAX_BYTES, "bytes in the arguments of a function")?;
             values.push(value);

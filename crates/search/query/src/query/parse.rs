@@ -85,7 +85,7 @@ impl Parser<'_> {
 
     /// Counts a term and its size towards the query limits. Each term is counted separately, so
     /// that a query cannot evade the limits by referring to a long parameter many times.
-    pub fn charge_term_to_limits(&mut self, bytes: usize) -> Result<()> {
+    pub fn count_term_against_limits(&mut self, bytes: usize) -> Result<()> {
         (self.terms, self.bytes) = (self.terms + 1, self.bytes + bytes);
         // Charge for the linear scan that finds the term's field, and for stemming the word.
         self.memory.spend(1 + self.schema.fields.len() / 64 + bytes / 32)?;
@@ -192,7 +192,7 @@ impl Parser<'_> {
     fn unary(&mut self, scope: &TextFieldScope) -> ParsedNode {
         self.depth += 1;
         check_limit(self.depth, MAX_DEPTH, "nested parts of a query")?;
-        self.charge_term_to_limits(0)?;
+        self.count_term_against_limits(0)?;
         let node = if !self.is_at_negative_number() && self.take(b'-') {
             self.operand(scope, b"-~\"")?.map(|node| Node::Not(node.into()))
         } else if self.take(b'~') {
@@ -250,7 +250,7 @@ impl Parser<'_> {
         while self.input.consume_adjacent_token("|") {
             self.input.consume_adjacent_token("@");
             fields.push(self.field()?);
-            self.charge_term_to_limits(0)?;
+            self.count_term_against_limits(0)?;
         }
         let single = if let [field] = fields[..] { field } else { None };
         if !self.input.consume_token(":") {

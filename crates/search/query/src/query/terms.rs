@@ -78,7 +78,7 @@ pub(super) fn parse_text_term(parser: &mut Parser<'_>, scope: &TextFieldScope) -
         End::Closed
     };
     let word = lower_case(word(parser)?);
-    parser.charge_term_to_limits(word.len())?;
+    parser.count_term_against_limits(word.len())?;
     if word.is_empty() {
         return if left == End::Open {
             Ok(Some(Node::All))
@@ -168,9 +168,9 @@ fn phrase(parser: &mut Parser<'_>, scope: &TextFieldScope, text: &[u8]) -> Parse
     let parameter = text.strip_prefix(b"$").and_then(|it| parser.input.lookup_parameter(it).ok());
     let text = parameter.unwrap_or(text);
     let mut nodes = Vec::new();
-    parser.charge_term_to_limits(text.len())?;
+    parser.count_term_against_limits(text.len())?;
     for word in text::tokenize(text, parser.options.language) {
-        parser.charge_term_to_limits(0)?;
+        parser.count_term_against_limits(0)?;
         if !is_stop_word(parser, &word) {
             nodes.push(term(word));
         }
@@ -237,7 +237,7 @@ fn tag(parser: &mut Parser<'_>, scope: &TextFieldScope) -> Result<Option<Pattern
         }
     };
     let right = if input.consume_adjacent_token("*") { End::Open } else { End::Closed };
-    parser.charge_term_to_limits(tag.len())?;
+    parser.count_term_against_limits(tag.len())?;
     if tag.is_empty() {
         check_empty(parser, scope)?;
     }
@@ -293,7 +293,7 @@ fn wildcard(parser: &mut Parser<'_>) -> Result<Option<Vec<u8>>> {
     let text = parser.input.read_until_quote(b'\'')?;
     let text = text.strip_prefix(b"$").map_or(Ok(text), |it| parser.input.lookup_parameter(it))?;
     check_limit(text.len(), LONGEST_PATTERN, "bytes in a pattern")?;
-    parser.charge_term_to_limits(text.len())?;
+    parser.count_term_against_limits(text.len())?;
     let mut glob = Vec::new();
     let mut bytes = text.iter().copied();
     while let Some(byte) = bytes.next() {

@@ -68,7 +68,7 @@ pub(super) fn parse_vector_range(
     let to = Arc::new(to);
     if let Some(name) = name {
         check_name(parser, name)?;
-        parser.charge_term_to_limits(name.len())?;
+        parser.count_term_against_limits(name.len())?;
         parser.ranges.push((name.to_vec(), Arc::clone(&to)));
     }
     Ok(Node::Similar(to))
@@ -86,7 +86,7 @@ fn similarity(
     };
     parser.input.expect("$")?;
     let bytes = parser.input.read_parameter()?;
-    parser.charge_term_to_limits(bytes.len())?;
+    parser.count_term_against_limits(bytes.len())?;
     let vector = kind.decode(bytes).map_err(|why| {
         invalid_request(format!("Error parsing vector similarity query: query {why}"))
     })?;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use aryavarth_resp::Args;
 
 use super::common::{
-    CommonOptions, check_name, distance_properties, parse_field_aliases, parse_limit,
+    CommonOptions, check_field_name_length, distance_properties, parse_field_aliases, parse_limit,
     property_not_loaded_error,
 };
 use super::defaults::check_result_limit;
@@ -169,7 +169,10 @@ fn parse_step(
         "APPLY" => {
             let text = words.next_value(option)?;
             let name = if words.consume_keyword("AS") { words.next_value("AS")? } else { text };
-            AggregationStep::Apply(Expression::parse(text)?, check_name(name)?.to_vec())
+            AggregationStep::Apply(
+                Expression::parse(text)?,
+                check_field_name_length(name)?.to_vec(),
+            )
         }
         "FILTER" => AggregationStep::Filter(Expression::parse(words.next_value(option)?)?),
         "GROUPBY" => {
@@ -178,10 +181,11 @@ fn parse_step(
             check_limit(names.len(), MAX_OUTPUTS, "fields")?;
             while words.consume_keyword("REDUCE") {
                 reducers.push(Reducer::parse(words)?);
-                check_name(&reducers[reducers.len() - 1].name)?;
+                check_field_name_length(&reducers[reducers.len() - 1].name)?;
                 check_limit(reducers.len(), MAX_OUTPUTS, "reducers")?;
             }
-            let keys = names.iter().map(|name| check_name(name).map(strip_property_prefix));
+            let keys =
+                names.iter().map(|name| check_field_name_length(name).map(strip_property_prefix));
             AggregationStep::Group(keys.collect::<Result<_>>()?, reducers)
         }
         "SORTBY" => {

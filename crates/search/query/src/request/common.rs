@@ -120,13 +120,13 @@ pub(super) fn parse_field_aliases<'a>(
     while let Some(name) = list.next() {
         let name = if option == "LOAD" { name.strip_prefix(b"@").unwrap_or(name) } else { name };
         let alias = if list.consume_keyword("AS") { list.next_value("AS")? } else { name };
-        names.push((check_name(name)?, check_name(alias)?));
+        names.push((check_field_name_length(name)?, check_field_name_length(alias)?));
         check_limit(names.len(), MAX_OUTPUTS, "fields")?;
     }
     Ok(names)
 }
 
-pub(super) fn check_name(name: &[u8]) -> Result<&[u8]> {
+pub(super) fn check_field_name_length(name: &[u8]) -> Result<&[u8]> {
     check_limit(name.len(), LONGEST_NAME, "bytes in the name of a field").map(|()| name)
 }
 
@@ -135,7 +135,10 @@ pub(super) fn distance_properties(query: &Query) -> Result<Vec<(Vec<u8>, ValueOr
     check_limit(query.ranges.len(), MAX_OUTPUTS, "fields")?;
     let nearest = query.nearest.iter().map(|nearest| (&nearest.name, ValueOrigin::Nearest));
     let ranges = query.ranges.iter().map(|(name, to)| (name, ValueOrigin::Range(to.clone())));
-    nearest.chain(ranges).map(|(name, origin)| Ok((check_name(name)?.to_vec(), origin))).collect()
+    nearest
+        .chain(ranges)
+        .map(|(name, origin)| Ok((check_field_name_length(name)?.to_vec(), origin)))
+        .collect()
 }
 
 pub(super) fn property_not_loaded_error(name: &[u8]) -> SearchError {

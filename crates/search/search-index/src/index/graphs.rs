@@ -46,7 +46,9 @@ impl Index {
     }
 
     pub fn save_graphs(&self) -> SavedGraphs {
-        let graphs = self.vector_indexes().map(|(field, vectors)| (field.to_vec(), vectors.save()));
+        let graphs = self
+            .vector_indexes()
+            .map(|(field, vectors)| (field.to_vec(), vectors.serialize_graph()));
         graphs.filter(|(_, edges)| !edges.is_empty()).collect()
     }
 

@@ -18,7 +18,7 @@ use diskann::{ANNError, ANNResult};
 use diskann_vector::DistanceFunction;
 
 use super::store::Store;
-use crate::code::Query;
+use crate::code::QuantizedQuery;
 
 /// Polls a `diskann` future to completion, or returns `None` if it is cancelled. The future never
 /// waits for anything, and yields only to allow cancellation.
@@ -120,7 +120,7 @@ impl SearchTarget for u32 {
     }
 }
 
-impl SearchTarget for &Query {
+impl SearchTarget for &QuantizedQuery {
     #[inline]
     fn distance(self, store: &Store, node: u32) -> f32 {
         self.estimate_distance(store.nodes.quantized_vector(node))

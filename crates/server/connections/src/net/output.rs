@@ -291,7 +291,7 @@ impl OutputBuffer {
     /// [Releases](OutputBuffer::release_completed_replies) the replies of completed batches, and
     /// returns the bytes that can be sent now.
     #[cfg(test)]
-    pub fn sendable(
+    pub fn release_and_get_sendable_bytes(
         &mut self,
         write_queues: &aryavarth_write_path::WriteQueues,
         protocol: Protocol,
@@ -412,7 +412,10 @@ mod tests {
         output: &mut OutputBuffer,
         write_queues: &aryavarth_write_path::WriteQueues,
     ) -> String {
-        let text = output.sendable(write_queues, Protocol::Two).escape_ascii().to_string();
+        let text = output
+            .release_and_get_sendable_bytes(write_queues, Protocol::Two)
+            .escape_ascii()
+            .to_string();
         text.replace("\\r\\n", " ")
     }
 
@@ -426,10 +429,10 @@ mod tests {
         reply(&mut output, "c", None);
         reply(&mut output, "d", Some(2));
         assert_eq!(sendable(&mut output, &write_queues), "+a ");
-        outcomes.complete(BatchNumber(1));
+        outcomes.complete_up_to(BatchNumber(1));
         assert_eq!(sendable(&mut output, &write_queues), "+a +b +c ");
         output.mark_sent(12);
-        outcomes.complete(BatchNumber(2));
+        outcomes.complete_up_to(BatchNumber(2));
         assert_eq!(sendable(&mut output, &write_queues), "+d ");
         assert!(!output.is_awaiting_commit());
     }
@@ -453,7 +456,7 @@ mod tests {
             BatchNumber(2)..=BatchNumber(2),
             &BatchError::Refused("no reply waits for this".to_owned()),
         );
-        outcomes.complete(BatchNumber(2));
+        outcomes.complete_up_to(BatchNumber(2));
         assert_eq!(sendable(&mut output, &write_queues), "+b +c ");
         assert!(!output.is_awaiting_commit());
     }
@@ -471,13 +474,13 @@ mod tests {
         reply(&mut output, "read behind it", None);
         output.track_latency(request(TimedRequestKind::Read, 1));
         let mut counts = || {
-            output.sendable(&write_queues, Protocol::Two);
+            output.release_and_get_sendable_bytes(&write_queues, Protocol::Two);
             let answered = std::iter::from_fn(|| output.pop_answered_requests());
             answered.map(|answered| (answered.reads, answered.writes)).collect::<Vec<_>>()
         };
         assert_eq!(counts(), [(1, 0)]);
         assert!(counts().is_empty(), "each is reported once");
-        outcomes.complete(BatchNumber(1));
+        outcomes.complete_up_to(BatchNumber(1));
         assert_eq!(counts(), [(0, 1), (1, 0)]);
     }
 
@@ -494,7 +497,7 @@ mod tests {
         let no = BatchError::Refused("no".to_owned());
         outcomes.fail(BatchNumber(1)..=BatchNumber(1), &no);
         outcomes.fail(BatchNumber(3)..=BatchNumber(3), &no);
-        outcomes.complete(BatchNumber(3));
+        outcomes.complete_up_to(BatchNumber(3));
         assert_eq!(sendable(&mut output, &write_queues), "+a -ERR no +c +d -ERR no ");
     }
 
@@ -507,8 +510,8 @@ mod tests {
         for (number, error) in (1..).zip(errors) {
             reply(&mut output, "a", Some(number));
             outcomes.fail(BatchNumber(number)..=BatchNumber(number), &error);
-            outcomes.complete(BatchNumber(number));
-            output.sendable(&write_queues, Protocol::Two);
+            outcomes.complete_up_to(BatchNumber(number));
+            output.release_and_get_sendable_bytes(&write_queues, Protocol::Two);
             assert_eq!(output.may_retry(), error == BatchError::NotLed);
         }
     }
@@ -528,16 +531,16 @@ mod tests {
         reply(&mut output, "publish", None);
         output.publish(message(4), false);
         let mut next = || {
-            output.sendable(&write_queues, Protocol::Two);
+            output.release_and_get_sendable_bytes(&write_queues, Protocol::Two);
             std::iter::from_fn(|| output.next_publication())
                 .map(|it| it.receivers)
                 .collect::<Vec<_>>()
         };
         assert_eq!(next(), [1]);
-        outcomes.complete(BatchNumber(1));
+        outcomes.complete_up_to(BatchNumber(1));
         assert_eq!(next(), [2]);
         outcomes.fail(BatchNumber(2)..=BatchNumber(2), &BatchError::Refused("no".to_owned()));
-        outcomes.complete(BatchNumber(2));
+        outcomes.complete_up_to(BatchNumber(2));
         assert_eq!(next(), [4], "a transaction that fails publishes nothing");
     }
 }

@@ -36,7 +36,8 @@ impl<'p> Client<'p> {
     }
 
     fn sendable(&mut self) -> String {
-        let text = self.0.sendable(self.1, Protocol::Two).escape_ascii().to_string();
+        let text =
+            self.0.release_and_get_sendable_bytes(self.1, Protocol::Two).escape_ascii().to_string();
         text.replace("\\r\\n", " ")
     }
 }

@@ -33,7 +33,7 @@ const DEFERRED_TOGETHER: usize = 256 << 10;
 
 /// A worker's progress in resolving the recipients of a list of messages.
 #[derive(Debug, Default)]
-pub struct RecipientSearch {
+pub struct RecipientSearchProgress {
     /// Number of messages whose recipients have been resolved.
     done: usize,
     next: PatternSearch,
@@ -53,7 +53,7 @@ impl Notifier {
     pub fn resolve_next_recipients(
         &self,
         messages: &BroadcastMessages,
-        progress: &mut RecipientSearch,
+        progress: &mut RecipientSearchProgress,
         worker: usize,
     ) -> Option<Vec<PushDelivery>> {
         let words = messages.words.args().starting_at(2 * progress.done).pairs().next()?;

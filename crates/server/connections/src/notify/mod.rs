@@ -52,7 +52,7 @@ use parking_lot::Mutex;
 
 use self::deadlines::{ExpiredKey, ExpiryScanPlan, ExpiryTracker, QualifiedKey};
 use self::key_events::KeyEventBatch;
-pub use self::key_events::RecipientSearch;
+pub use self::key_events::RecipientSearchProgress;
 use self::monitors::Monitors;
 use self::registry::SubscriberRegistry;
 use self::tracking::KeyTracking;
@@ -221,7 +221,7 @@ impl Notifier {
 
     /// Runs `work`, which removes all keys. Clients that cache keys are notified once, at the end.
     pub fn with_flush_invalidation<R>(&self, work: impl FnOnce() -> R) -> R {
-        let (done, publication) = self.tracking.flush(work);
+        let (done, publication) = self.tracking.run_then_invalidate_all(work);
         self.send(publication);
         done
     }
@@ -367,18 +367,18 @@ mod tests {
         let [one, other] =
             [0, 0].map(|worker| clients.add(ConnectionOrigin::File("x".into()), 0, worker));
         for round in 0..quick_or_full(4000, 20_000) {
-            notifier.tracking.start(&one, None);
+            notifier.tracking.start_tracking(&one, None);
             notifier.refresh_write_observer();
             std::thread::scope(|scope| {
                 scope.spawn(|| {
-                    notifier.tracking.stop(&one);
+                    notifier.tracking.stop_tracking(&one);
                     notifier.refresh_write_observer();
                 });
-                notifier.tracking.start(&other, None);
+                notifier.tracking.start_tracking(&other, None);
                 notifier.refresh_write_observer();
             });
             assert!(notifier.deadlines.is_enabled(), "round {round}");
-            notifier.tracking.stop(&other);
+            notifier.tracking.stop_tracking(&other);
             notifier.refresh_write_observer();
         }
     }

@@ -73,7 +73,7 @@ impl Notifier {
         target: Option<Arc<Client>>,
         prefixes: &[&[u8]],
     ) {
-        self.tracking.start(session.client(), target);
+        self.tracking.start_tracking(session.client(), target);
         session.update_push_state(|client, receiver| {
             for prefix in prefixes {
                 if self.tracking.add_prefix(client.id, prefix) {
@@ -93,7 +93,7 @@ impl Notifier {
             receiver.prefixes = 0;
             receiver.tracking.take()
         })?;
-        let table = self.tracking.stop(session.client());
+        let table = self.tracking.stop_tracking(session.client());
         self.refresh_write_observer();
         table
     }
@@ -122,7 +122,7 @@ impl Notifier {
             client.subscriptions[kind.index()].store(0, Ordering::Relaxed);
         }
         if receiver.tracking.is_some() {
-            self.tracking.stop(client);
+            self.tracking.stop_tracking(client);
             self.refresh_write_observer();
         }
         if receiver.is_monitor {

@@ -120,14 +120,18 @@ impl KeyTracking {
         self.clients.load(Ordering::Relaxed)
     }
 
-    pub fn size(&self) -> TrackingStats {
+    pub fn stats(&self) -> TrackingStats {
         let table = self.table.lock();
         let items = table.keys.values().map(BTreeMap::len).sum();
         TrackingStats { keys: table.keys.len(), items, prefixes: table.prefixes.len() }
     }
 
     /// Enables tracking for a client, or changes where its invalidations are sent.
-    pub(super) fn start(&self, client: &Arc<Client>, redirect_target: Option<Arc<Client>>) {
+    pub(super) fn start_tracking(
+        &self,
+        client: &Arc<Client>,
+        redirect_target: Option<Arc<Client>>,
+    ) {
         let redirection = redirect_target.as_ref().map_or(0, |target| target.id.0 as i64);
         client.redirection.store(redirection, Ordering::Relaxed);
         client.has_broken_redirection.store(false, Ordering::Relaxed);
@@ -141,7 +145,7 @@ impl KeyTracking {
 
     /// Disables tracking for a client. Its key entries are removed lazily, when those keys change.
     /// If it was the last tracking client, returns the table for the caller to drop.
-    pub(super) fn stop(&self, client: &Client) -> Option<TrackingTable> {
+    pub(super) fn stop_tracking(&self, client: &Client) -> Option<TrackingTable> {
         client.redirection.store(-1, Ordering::Relaxed);
         client.has_broken_redirection.store(false, Ordering::Relaxed);
         client.tracks_prefixes.store(false, Ordering::Relaxed);
@@ -302,7 +306,7 @@ impl KeyTracking {
     }
 
     /// Runs `work`, which removes all keys. Clients are notified once, at the end.
-    pub fn flush<R>(&self, work: impl FnOnce() -> R) -> (R, Publication) {
+    pub fn run_then_invalidate_all<R>(&self, work: impl FnOnce() -> R) -> (R, Publication) {
         self.is_flushing.store(true, Ordering::Relaxed);
         let done = work();
         self.is_flushing.store(false, Ordering::Relaxed);
@@ -470,7 +474,7 @@ mod tests {
     fn a_client_is_notified_once_of_a_key_that_it_has_read() {
         let tracking = KeyTracking::default();
         let clients = clients(2);
-        clients.iter().for_each(|client| tracking.start(client, None));
+        clients.iter().for_each(|client| tracking.start_tracking(client, None));
         read(&tracking, &clients[0], "a");
         read(&tracking, &clients[1], "a");
         read(&tracking, &clients[1], "b");
@@ -479,7 +483,7 @@ mod tests {
         };
         assert_eq!(write(&["a", "c"]), [(1, "a".to_owned()), (2, "a".to_owned())]);
         assert!(write(&["a"]).is_empty());
-        tracking.stop(&clients[1]);
+        tracking.stop_tracking(&clients[1]);
         assert!(write(&["b"]).is_empty());
         assert!(tracking.is_active());
         assert_eq!(reported(&tracking.invalidate_all()), [(1, "all".to_owned())]);
@@ -489,12 +493,12 @@ mod tests {
     fn the_oldest_keys_are_forgotten_with_an_invalidation() {
         let tracking = KeyTracking::default();
         let clients = clients(1);
-        tracking.start(&clients[0], None);
+        tracking.start_tracking(&clients[0], None);
         for (key, forgotten) in [("a", None), ("b", None), ("a", None), ("c", Some("a"))] {
             let forgotten = forgotten.map(|key: &str| (1, key.to_owned()));
             assert_eq!(reported(&read(&tracking, &clients[0], key)), Vec::from_iter(forgotten));
         }
-        assert_eq!(tracking.size(), TrackingStats { keys: 2, items: 2, prefixes: 0 });
+        assert_eq!(tracking.stats(), TrackingStats { keys: 2, items: 2, prefixes: 0 });
     }
 
     #[test]
@@ -502,7 +506,7 @@ mod tests {
         let tracking = KeyTracking::default();
         let clients = clients(2);
         for client in &clients {
-            tracking.start(client, None);
+            tracking.start_tracking(client, None);
             tracking.add_prefix(client.id, b"user:");
         }
         let note = BatchAnnotation::Author { client: clients[0].id, key: b"user:1"[..].into() };
@@ -521,7 +525,7 @@ mod tests {
     fn many_prefixes_do_not_slow_down_writes() {
         let tracking = KeyTracking::default();
         let clients = clients(2);
-        clients.iter().for_each(|client| tracking.start(client, None));
+        clients.iter().for_each(|client| tracking.start_tracking(client, None));
         for number in 0..200_000 {
             tracking.add_prefix(clients[0].id, format!("{number:06}").as_bytes());
         }
@@ -533,20 +537,20 @@ mod tests {
             let to = publication.deliveries.iter().flat_map(|(_, all)| all).map(|it| it.to[0].0);
             assert_eq!(to.collect::<Vec<_>>(), [2, 2, 2, 1]);
         }
-        tracking.stop(&clients[0]);
-        assert_eq!(tracking.size().prefixes, 5);
+        tracking.stop_tracking(&clients[0]);
+        assert_eq!(tracking.stats().prefixes, 5);
     }
 
     #[test]
     fn long_keys_are_limited_by_their_memory() {
         let tracking = KeyTracking::default();
         let clients = clients(1);
-        tracking.start(&clients[0], None);
+        tracking.start_tracking(&clients[0], None);
         for number in 0..1000 {
             let key = format!("{number:010000}");
             tracking.track_reads(clients[0].id, [key.as_bytes()].into_iter(), Some(1000));
         }
-        assert_eq!(tracking.size().keys, 1000 * MEMORY_OF_KEY / 10_008);
+        assert_eq!(tracking.stats().keys, 1000 * MEMORY_OF_KEY / 10_008);
     }
 
     /// Invalidation runs while the write queue is locked, so it must be fast. Comparing every key
@@ -555,7 +559,7 @@ mod tests {
     fn many_writes_of_one_client_are_reported_quickly() {
         let tracking = KeyTracking::default();
         let clients = clients(2);
-        clients.iter().for_each(|client| tracking.start(client, None));
+        clients.iter().for_each(|client| tracking.start_tracking(client, None));
         tracking.add_prefix(clients[0].id, b"");
         let names: Vec<String> = (0..200_000).map(|number| number.to_string()).collect();
         let keys: Vec<&[u8]> = names.iter().map(String::as_bytes).collect();
@@ -572,7 +576,7 @@ mod tests {
     fn a_client_that_reads_its_own_uncommitted_write_still_tracks_the_key() {
         let tracking = KeyTracking::default();
         let clients = clients(2);
-        tracking.start(&clients[0], None);
+        tracking.start_tracking(&clients[0], None);
         let author = clients[0].id;
         let commit = |notes: &[BatchAnnotation]| reported(&tracking.invalidate(vec![b"a"], notes));
         let own = [BatchAnnotation::Author { client: author, key: b"a"[..].into() }];
@@ -590,7 +594,7 @@ mod tests {
     fn a_redirection_can_break() {
         let tracking = KeyTracking::default();
         let clients = clients(2);
-        tracking.start(&clients[0], Some(Arc::clone(&clients[1])));
+        tracking.start_tracking(&clients[0], Some(Arc::clone(&clients[1])));
         read(&tracking, &clients[0], "a");
         assert_eq!(reported(&tracking.invalidate(vec![b"a"], &[])), [(2, "a".to_owned())]);
         clients[1].flags.killed.store(true, Ordering::Relaxed);

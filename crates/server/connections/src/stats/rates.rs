@@ -36,7 +36,7 @@ pub struct RateSampler {
 
 impl RateSampler {
     /// Records a sample of the totals at the monotonic time `now`.
-    pub fn add(&mut self, now: Duration, counts: ServerTotals) {
+    pub fn add_sample(&mut self, now: Duration, counts: ServerTotals) {
         if self.looks.len() == WINDOW_SAMPLES {
             self.looks.pop_front();
         }
@@ -75,7 +75,7 @@ mod tests {
         for look in 0..100 {
             let commands = if look < 50 { 0 } else { (look - 50) * 30 };
             let counts = ServerTotals { commands, sent: look * 10, ..ServerTotals::default() };
-            sampler.add(Duration::from_millis(100 * look), counts);
+            sampler.add_sample(Duration::from_millis(100 * look), counts);
         }
         let rates = sampler.rates();
         assert!((rates.commands - 300.0).abs() < 1e-6 && (rates.sent - 100.0).abs() < 1e-6);

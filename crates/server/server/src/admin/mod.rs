@@ -160,7 +160,10 @@ impl AdminEndpoint {
     pub fn set_server(&self, server: &Arc<Server>) {
         let console = Arc::clone(&self.console);
         // These calls cannot fail, because both cells are only set once.
-        let _ = server.instance.measurements.set(Box::new(move |since| console.encode(since)));
+        let _ = server
+            .instance
+            .measurements
+            .set(Box::new(move |since| console.encode_metrics_and_events(since)));
         let _ = self.slot.0.set(Arc::downgrade(server));
     }
 }

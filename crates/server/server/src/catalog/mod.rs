@@ -139,10 +139,10 @@ impl Catalog {
     /// Adds an index, replacing any existing index of the same name.
     pub fn add_index(&mut self, definition: IndexDefinition) -> CommandResult {
         self.indexes.insert(definition.name.clone(), Arc::new(definition));
-        self.check_indexes()
+        self.check_index_limits()
     }
 
-    pub fn check_indexes(&self) -> CommandResult {
+    pub fn check_index_limits(&self) -> CommandResult {
         let names: usize = self.indexes.values().map(|it| 1 + it.aliases.len()).sum();
         if names > MAX_INDEXES {
             return Err(TOO_MANY_INDEXES);
@@ -164,7 +164,8 @@ impl Catalog {
 pub(crate) fn parse_index_entry(args: Args<'_>) -> Result<CatalogEntry, CommandError> {
     // Check the size limits before copying the arguments.
     if args.len() > MAX_INDEXES + 2 {
-        IndexDefinition::check_length(args.starting_at(MAX_INDEXES + 2)).map_err(command_error)?;
+        IndexDefinition::check_definition_size(args.starting_at(MAX_INDEXES + 2))
+            .map_err(command_error)?;
     }
     if args.total_bytes() > LONGEST_INDEX {
         return Err(CommandError::text("ERR the definition of the index is too long"));

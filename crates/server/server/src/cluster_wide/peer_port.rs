@@ -28,7 +28,7 @@ impl ClusterWideState {
 
 /// Rejects a setting that restricts client access, such as `requirepass`, if the peer port still
 /// accepts unauthenticated connections.
-pub(crate) fn check_setting(
+pub(crate) fn check_peer_port_allows_setting(
     config: &LiveConfig,
     shared: &ClusterWideState,
     name: &str,
@@ -47,7 +47,10 @@ pub(crate) fn check_setting(
 
 /// Rejects restrictions on the `default` user while the peer port is unauthenticated. Other users
 /// need no check: as long as `default` is unrestricted, every client has full access anyway.
-pub(crate) fn check_user(shared: &ClusterWideState, user: &User) -> CommandResult {
+pub(crate) fn check_default_user_restrictions(
+    shared: &ClusterWideState,
+    user: &User,
+) -> CommandResult {
     let is_open = user.is_enabled() && user.is_passwordless() && user.is_unrestricted();
     match shared.is_peer_port_open && user.name() == b"default" && !is_open {
         true => Err(CommandError::from_reason(NO_SECRET)),
@@ -61,7 +64,7 @@ pub(super) fn check_cluster_wide_user(
     shared: &ClusterWideState,
     default: &User,
 ) -> Result<(), NodeError> {
-    check_user(shared, default).map_err(|_| {
+    check_default_user_restrictions(shared, default).map_err(|_| {
         let detail = format!("the user `default` is restricted, but {NO_SECRET}");
         NodeError::Setting { setting: "cluster-secret-file", detail }
     })

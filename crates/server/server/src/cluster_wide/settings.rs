@@ -95,8 +95,9 @@ fn check_protections(
     shared: &ClusterWideState,
     values: &[(&str, String)],
 ) -> Result<(), SetError> {
-    let checked =
-        values.iter().try_for_each(|it| peer_port::check_setting(config, shared, it.0, &it.1));
+    let checked = values
+        .iter()
+        .try_for_each(|it| peer_port::check_peer_port_allows_setting(config, shared, it.0, &it.1));
     checked.map_err(|it| SetError::Failed { name: it.setting.to_owned(), why: it.why })
 }
 

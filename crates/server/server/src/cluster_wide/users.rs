@@ -48,7 +48,7 @@ pub(super) fn apply_rules<R: AsRef<[u8]>>(
     let user = acl
         .preview_user_with_rules(name.as_bytes(), basis, rules)
         .map_err(CommandError::from_reason)?;
-    peer_port::check_user(&server.shared, &user)?;
+    peer_port::check_default_user_restrictions(&server.shared, &user)?;
     put(acl, shared, epoch, &user)
 }
 

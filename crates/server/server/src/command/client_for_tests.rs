@@ -35,7 +35,7 @@ impl Client<'_> {
     ) -> R {
         let request = OwnedRequest::from_arguments(words.iter().map(|word| word.as_bytes()));
         let args = request.args();
-        let entry = registry::resolve(&args).unwrap().to_resolved();
+        let entry = registry::resolve(&args).unwrap().as_resolved();
         let how = (CommandMode::Single, Visibility::Uncommitted);
         let mut cx =
             ServerContext::new(&mut self.turn, &mut self.session, entry, QueueId::FIRST, how);

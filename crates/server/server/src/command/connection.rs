@@ -297,7 +297,7 @@ fn hello(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
         b"standalone"
     });
     reply.bulk(b"role");
-    let followed = cx.server().reported_leader(cx.session);
+    let followed = cx.server().reported_follower_status(cx.session);
     let is_replica = cx.server().replica.is_read_only() || followed.is_some();
     reply.bulk(if is_replica { b"replica" } else { b"master" });
     reply.map_key("modules").array_header(0);
@@ -328,7 +328,7 @@ fn quit(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
 /// `SELECT index`
 fn select(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let database = aryavarth_commands::database::parse(&cx.data_context(), &args[1])?;
-    cx.session.select_database(cx.session.database().select(database));
+    cx.session.select_database(cx.session.database().resolve_select_target(database));
     reply.ok();
     Ok(())
 }

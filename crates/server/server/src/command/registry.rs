@@ -22,7 +22,7 @@ use std::sync::LazyLock;
 use aryavarth_acl::spec::flags::{Categories, Flags, range_equals};
 use aryavarth_acl::spec::{CommandId, CommandList, CommandSpec};
 use aryavarth_commands::FAMILIES as DATA_FAMILIES;
-use aryavarth_commands::definition::{CommandFamily, Definition, family};
+use aryavarth_commands::definition::{CommandGroup, Definition, family};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Arguments, Reply};
@@ -39,7 +39,7 @@ use crate::run::{Handler, ResolvedCommand, Resolver, ServerHandler};
 
 /// The groups of commands that need access to the session or the server. In the registry, they
 /// follow the commands for the data types.
-const FAMILIES: &[CommandFamily<ServerHandler>] = &[
+const FAMILIES: &[CommandGroup<ServerHandler>] = &[
     family("generic", "connection", wait::COMMANDS),
     family("transactions", "transaction", transactions::COMMANDS),
     family("scripting", "scripting", scripting::COMMANDS),
@@ -116,7 +116,7 @@ fn without_subcommand(cx: &mut Context<'_, '_>, _: Args<'_>, _: &mut Reply<'_>) 
 
 /// Counts the commands in `families`. Returns two totals: the first includes subcommands, and the
 /// second does not.
-const fn count<H>(mut families: &[CommandFamily<H>]) -> (usize, usize) {
+const fn count<H>(mut families: &[CommandGroup<H>]) -> (usize, usize) {
     let mut all = 0;
     let mut commands = 0;
     while let [family, later_families @ ..] = families {
@@ -135,7 +135,7 @@ const fn count<H>(mut families: &[CommandFamily<H>]) -> (usize, usize) {
 const fn register_families<H: Copy>(
     all: &mut [RegisteredCommand; COUNT],
     mut number: usize,
-    mut families: &[CommandFamily<H>],
+    mut families: &[CommandGroup<H>],
 ) -> [Option<H>; COUNT] {
     let mut functions = [None; COUNT];
     while let [family, later_families @ ..] = families {
@@ -158,10 +158,10 @@ const fn register_families<H: Copy>(
 }
 
 /// Builds a command's full specification by adding its ID and the properties that follow from its
-/// flags and from the `CommandFamily` it belongs to.
+/// flags and from the `CommandGroup` it belongs to.
 const fn complete<H: Copy>(
     command: &Definition<H>,
-    family: &CommandFamily<H>,
+    family: &CommandGroup<H>,
     number: usize,
 ) -> CommandSpec {
     assert!(number < CommandId::LIMIT, "there are too many commands");
@@ -252,7 +252,7 @@ impl RegisteredCommand {
     }
 
     /// Returns the command's specification and handler.
-    pub(crate) fn to_resolved(&'static self) -> ResolvedCommand {
+    pub(crate) fn as_resolved(&'static self) -> ResolvedCommand {
         (&self.spec, self.handler)
     }
 
@@ -327,11 +327,11 @@ fn with_subcommand<A: Arguments + ?Sized>(
 pub(super) const QUEUED_RESOLVER: Resolver = |args| {
     let name = args.get(0)?;
     with_subcommand(find(name).or_else(|| find_by_original_name(name))?, &args)
-        .map(RegisteredCommand::to_resolved)
+        .map(RegisteredCommand::as_resolved)
 };
 
 /// Resolves the commands that scripts call, using [`resolve`].
-pub(super) const RESOLVER: Resolver = |args| resolve(&args).map(RegisteredCommand::to_resolved);
+pub(super) const RESOLVER: Resolver = |args| resolve(&args).map(RegisteredCommand::as_resolved);
 
 /// Number of leading bytes of a command name that are compared as a single integer.
 const HEAD: usize = 16;

@@ -67,7 +67,7 @@ impl RequestExecutor<'_> {
         self.begin_run(session, spec, place);
         let how = (CommandMode::Single, place.visibility);
         let mut context =
-            ServerContext::new(self, session, spec.to_resolved(), place.queue_id, how);
+            ServerContext::new(self, session, spec.as_resolved(), place.queue_id, how);
         let most = start.saturating_add(data.max_reply_len(sender));
         let mut reply = data.new_reply(output.buffer(), protocol, sender).with_max_length(most);
         let mut result = context.run(args, &mut reply);
@@ -171,8 +171,8 @@ impl RequestExecutor<'_> {
         error: &CommandError,
     ) -> bool {
         if let Some(cluster) = &self.server.cluster
-            && (spec.is_script() || matches!(spec.to_resolved().1, Handler::Data(_)))
-            && let Some(repair) = corruption::repair(
+            && (spec.is_script() || matches!(spec.as_resolved().1, Handler::Data(_)))
+            && let Some(repair) = corruption::wait_for_repair(
                 self.server,
                 error,
                 session.wait_state_mut().record_repair_wait(),

@@ -77,7 +77,7 @@ pub(super) fn can_run_nonblocking(session: &Session, spec: &'static RegisteredCo
 /// Returns whether a command is safe to retry because it has no side effects other than its reply
 /// and its writes.
 fn is_repeatable_command(spec: &'static RegisteredCommand) -> bool {
-    matches!(spec.to_resolved().1, Handler::Data(_))
+    matches!(spec.as_resolved().1, Handler::Data(_))
 }
 
 /// Records the cache misses of the next requests in a pipeline, so that their records are read by

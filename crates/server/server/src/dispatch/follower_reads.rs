@@ -43,7 +43,7 @@ impl RoutedRequest<'_, '_> {
         // During a dataset replacement, each phase changes where keys are looked up. The replica
         // can only serve the read if it has caught up with the leader since the current phase
         // began.
-        let view_age = self.server.loading.views.age();
+        let view_age = self.server.loading.views.current_view_age();
         let age = local.staleness();
         let is_fresh = age.is_some_and(|age| age <= most.min(view_age));
         if is_fresh

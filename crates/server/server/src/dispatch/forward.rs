@@ -11,8 +11,8 @@
 
 use std::sync::Arc;
 
-use aryavarth_acl::spec::SpecialCommand;
 use aryavarth_acl::spec::flags::Flags;
+use aryavarth_acl::spec::{CommandSpec, SpecialCommand};
 use aryavarth_connections::stats::TimedRequestKind;
 use aryavarth_resp::{Args, Command as Words, OwnedRequest};
 use aryavarth_topology::{ShardId, Slot, SlotOwners};
@@ -68,12 +68,13 @@ impl RoutedRequest<'_, '_> {
     /// answered.
     pub(crate) fn forward(&mut self, shard: ShardId) -> ConnectionAction {
         let kind = classify_request(self.session, self.spec);
-        let mut forwarded = self.on_behalf_of_client(&portable(&self.server.scripting, self.args));
+        let mut forwarded =
+            self.on_behalf_of_client(&portable(&self.server.scripting, self.spec, self.args));
         if self.spec.special == SpecialCommand::Exec {
             let queue = self.session.end_transaction().unwrap_or_default();
-            let queued = queue
-                .commands()
-                .map(|(_, queued)| portable(&self.server.scripting, queued).to_resp_bytes());
+            let queued = queue.commands().map(|(spec, queued)| {
+                portable(&self.server.scripting, spec, queued).to_resp_bytes()
+            });
             forwarded = forwarded.with_queued_commands(queued);
         }
         if self.spec.special == SpecialCommand::HimportSet
@@ -82,7 +83,7 @@ impl RoutedRequest<'_, '_> {
             // Send the fieldset along with the command, because only this node knows the fieldsets
             // that the client has prepared.
             forwarded = forwarded.prepend_requests([fieldset
-                .prepare_request()
+                .preparation_request()
                 .iter()
                 .collect::<Words>()
                 .to_resp_bytes()]);
@@ -213,12 +214,11 @@ impl RoutedRequest<'_, '_> {
 
 /// Rewrites a request so that another node can run it. `EVALSHA` becomes `EVAL`, because each node
 /// has its own script cache.
-fn portable(scripting: &Scripting, args: Args<'_>) -> Words {
-    let name = match args.get(0) {
-        Some(name) if name.eq_ignore_ascii_case(b"evalsha") => "EVAL",
-        Some(name) if name.eq_ignore_ascii_case(b"evalsha_ro") => "EVAL_RO",
-        _ => return args.iter().collect(),
-    };
+fn portable(scripting: &Scripting, spec: &CommandSpec, args: Args<'_>) -> Words {
+    if spec.special != SpecialCommand::EvalSha {
+        return args.iter().collect();
+    }
+    let name = if spec.flags.contains(Flags::READONLY) { "EVAL_RO" } else { "EVAL" };
     match args.get(1).and_then(|sha| scripting.find(sha)) {
         Some(script) => {
             let words = [name.as_bytes(), script.body()].into_iter();

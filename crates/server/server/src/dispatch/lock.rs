@@ -82,7 +82,7 @@ impl RequestExecutor<'_> {
     fn avoid_long_proposal(&self, queue_id: QueueId) -> Result<(), HaltReason> {
         // Read the lock change counter before rechecking the queue. If the proposal finishes after
         // the check, the counter will differ and the request will be woken.
-        let changes = self.server.data.lock_change_count();
+        let changes = self.server.data.key_lock_change_count();
         match self.server.data.is_queue_held_by_background_job(queue_id) {
             true => Err(WaitCondition::Lock { changes }.into()),
             false => Ok(()),
@@ -153,7 +153,7 @@ impl RequestExecutor<'_> {
         let locks = state.locks();
         if locks.has_held_locks() && must_wait_for_key_lock(locks, session, spec, args) {
             if !locks.is_held_by_busy_script() || session.request_origin().is_trusted() {
-                return Err(WaitCondition::Lock { changes: data.lock_change_count() }.into());
+                return Err(WaitCondition::Lock { changes: data.key_lock_change_count() }.into());
             }
             self.access.release_queue();
             let running = self.server.scripting.running.longest_running();
@@ -178,7 +178,7 @@ impl RequestExecutor<'_> {
             }
         }
         if state.waiters().is_serving_paused() && self.must_yield_to_waiters(session, spec, args) {
-            return Err(WaitCondition::Lock { changes: data.lock_change_count() }.into());
+            return Err(WaitCondition::Lock { changes: data.key_lock_change_count() }.into());
         }
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use aryavarth_node::{
-    BoxedFuture, ClusterPolicy, ExpiringCertificate, Host, NodeError, SearchState,
+    BoxedFuture, ClusterPolicy, ExpiringCertificate, Host, NodeError, SearchReadiness,
 };
 use aryavarth_replication::{MessageStream, Timing, Watchdog};
 use aryavarth_settings::Config;
@@ -47,7 +47,7 @@ impl Host for ServerHost {
         replicated::accept_link(cluster, replicated, &server.workers, incoming)
     }
 
-    fn search_state(&self) -> SearchState {
+    fn search_state(&self) -> SearchReadiness {
         self.0.upgrade().map(|server| status::node_search_state(&server)).unwrap_or_default()
     }
 

@@ -93,7 +93,7 @@ impl RequestExecutor<'_> {
         // old data.
         let is_unannounced = view == KeyView::Staged
             && self.server.cluster.is_some()
-            && self.server.loading.views.age() < PROPAGATION_DELAY;
+            && self.server.loading.views.current_view_age() < PROPAGATION_DELAY;
         let now = clock::monotonic_now();
         let max_wait = if spec.flags.contains(Flags::WRITE) { MAX_WRITE_WAIT } else { MAX_WAIT };
         match dependency(session, spec) {

@@ -118,7 +118,7 @@ impl WaitCondition {
             WaitCondition::Pause(until) => {
                 until <= now || !server.clients.pause_state().may_be_active()
             }
-            WaitCondition::Lock { changes } => data.lock_change_count() != changes,
+            WaitCondition::Lock { changes } => data.key_lock_change_count() != changes,
             WaitCondition::FullQueue { queue_id, .. } => {
                 worker.request_completion_wakeup();
                 WaitCondition::for_queue_capacity(data, queue_id) != self

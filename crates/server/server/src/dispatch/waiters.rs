@@ -265,7 +265,7 @@ impl RequestExecutor<'_> {
         // Use transaction mode, in which commands never wait.
         let how = (CommandMode::Transaction, Visibility::Uncommitted);
         let mut cx =
-            ServerContext::new(&mut *self, &mut session, spec.to_resolved(), queue_id, how);
+            ServerContext::new(&mut *self, &mut session, spec.as_resolved(), queue_id, how);
         let server = cx.server();
         let mut reply =
             server.data.new_reply(&mut bytes, cx.session.protocol(), cx.session.request_origin());

@@ -15,7 +15,7 @@ use aryavarth_topology::ChangeStreamPosition;
 use parking_lot::Mutex;
 
 use super::data_files::assert_request_count;
-use crate::restore::check_command;
+use crate::restore::decode_single_command;
 
 #[derive(Default)]
 struct Objects(Mutex<BTreeMap<String, Vec<u8>>>);
@@ -41,7 +41,7 @@ impl BackupStorage for Objects {
 }
 
 /// Lists, verifies and replays a backup. Returns the number of commands.
-pub fn backup(bytes: &[u8]) -> usize {
+pub fn fuzz_backup(bytes: &[u8]) -> usize {
     let root = Archive::new(Objects::default());
     for object in bytes.split(|byte| *byte == 0xFE) {
         let mut parts = object.splitn(2, |byte| *byte == b'\n');
@@ -64,7 +64,7 @@ pub fn backup(bytes: &[u8]) -> usize {
         // Any error is a valid outcome.
         let _ = plan.read_saved_settings(&archive);
         let _ = plan.replay(&archive, &mut |entry| {
-            check_command(&mut Decoder::default(), &entry.command)?;
+            decode_single_command(&mut Decoder::default(), &entry.command)?;
             assert_request_count(&entry.command, 1);
             commands += 1;
             Ok::<(), Error>(())

@@ -31,7 +31,7 @@ const INPUTS_PER_SERVER: usize = 500;
 
 /// Loads an RDB file and returns the number of values. The checksum is verified last, so fuzz
 /// inputs with a wrong checksum still exercise the parser.
-pub fn rdb(bytes: &[u8]) -> usize {
+pub fn fuzz_rdb_file(bytes: &[u8]) -> usize {
     let Ok(mut snapshot) = RdbReader::open_aof_base(bytes, LONGEST) else { return 0 };
     let mut packed = Vec::new();
     let mut values = 0;
@@ -73,7 +73,7 @@ fn uses_of(value_type: ValueType) -> &'static str {
 }
 
 /// Reads an append-only file, or a manifest. Returns the number of commands or files.
-pub fn aof(bytes: &[u8]) -> usize {
+pub fn fuzz_aof(bytes: &[u8]) -> usize {
     let files = manifest_file_names(&String::from_utf8_lossy(bytes)).unwrap_or_default();
     assert!(files.iter().all(|name| !name.contains('/')));
     let mut commands = AofCommandReader::new(bytes, 0);
@@ -89,7 +89,7 @@ pub fn aof(bytes: &[u8]) -> usize {
 
 /// Parses `bytes` as the responses of a `REPLICAOF` source. Returns the number of masters or
 /// commands found.
-pub fn replication(bytes: &[u8]) -> usize {
+pub fn fuzz_replication(bytes: &[u8]) -> usize {
     Destination::with(|Destination { server, .. }| {
         let (packed, count) = fuzz_replication_stream(&server.data, bytes).unwrap_or_default();
         assert_request_count(&packed, count);

@@ -10,7 +10,7 @@ const MEMORY: usize = 16 << 20;
 
 /// Selects, writes and removes the values matched by the input's path. Returns the number of
 /// matches.
-pub fn json(bytes: &[u8]) -> usize {
+pub fn fuzz_json(bytes: &[u8]) -> usize {
     let mut lines = bytes.splitn(3, |byte| *byte == b'\n');
     let [path, document, new] = [(); 3].map(|()| lines.next().unwrap_or_default());
     let path = within_limit(|budget| Path::parse_with_budget(path, budget));

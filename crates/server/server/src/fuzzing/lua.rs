@@ -28,7 +28,7 @@ const CHECKS: usize = 100;
 ///
 /// # Panics
 /// Panics if the reply is not valid RESP.
-pub fn lua(bytes: &[u8]) -> usize {
+pub fn fuzz_lua(bytes: &[u8]) -> usize {
     let mut parts = bytes.split(|byte| *byte == 0xFE);
     let code = match parts.next().unwrap_or_default() {
         [choice] => CALLS[usize::from(*choice) % CALLS.len()].as_bytes(),

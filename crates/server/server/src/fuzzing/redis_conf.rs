@@ -4,7 +4,7 @@ use aryavarth_resp::split_inline;
 use aryavarth_settings::{Config, ConfigSources, LiveConfig, RedisArguments};
 
 /// Loads the settings and formats them as `CONFIG GET *` does. Returns the number of settings.
-pub fn redis_conf(bytes: &[u8]) -> usize {
+pub fn fuzz_redis_conf(bytes: &[u8]) -> usize {
     let input = String::from_utf8_lossy(bytes).into_owned();
     if input.lines().any(leaves_process) {
         return 0;

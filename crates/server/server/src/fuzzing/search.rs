@@ -41,7 +41,7 @@ impl SearchHost for OneDocument {
 }
 
 /// Runs the arguments as `FT.SEARCH` and as `FT.AGGREGATE`. Returns the number of results.
-pub fn search(bytes: &[u8]) -> usize {
+pub fn fuzz_search(bytes: &[u8]) -> usize {
     let mut lines = bytes.trim_ascii_end().split(|byte| *byte == b'\n');
     let [fields, document] = [(); 2].map(|()| lines.next().unwrap_or_default());
     let words = [&b"ON"[..], b"JSON"].into_iter().chain(fields.split(|byte| *byte == b' '));

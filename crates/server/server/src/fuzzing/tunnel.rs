@@ -9,7 +9,7 @@ use futures_util::FutureExt;
 
 /// Splits `bytes` into messages at each 0xFE byte and feeds them to a `TunnelLink`. Data that
 /// arrives on a tunnel is echoed back. Returns the number of sessions decoded.
-pub fn tunnel(bytes: &[u8]) -> usize {
+pub fn fuzz_tunnel(bytes: &[u8]) -> usize {
     let link = Arc::<TunnelLink>::default();
     let owner = TunnelOwner { worker: 0, client: ClientId(1) };
     let mut tunnels = Vec::new();

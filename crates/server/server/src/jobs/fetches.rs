@@ -65,7 +65,7 @@ fn start_shared(
 ) {
     let worker = Arc::clone(worker);
     let fetch = move |server: &Arc<Server>| {
-        server.data.load_cache_misses_direct_io(requests.iter_mut().map(|(_, misses)| misses));
+        server.data.load_cache_misses_with_direct_io(requests.iter_mut().map(|(_, misses)| misses));
         let done = requests.extract_if(.., |(_, misses)| misses.is_empty());
         worker.send(WorkerMessage::Fetched(done.map(|(client, _)| client).collect()));
         requests.into_iter().for_each(|request| start_alone(server, &worker, request));

@@ -33,7 +33,7 @@ struct Share {
 impl QueuedRequests {
     /// Returns whether a request of this size may be queued. Half of the client memory budget is
     /// reserved for replies and commands.
-    pub fn admit(&self, data: &Data, bytes: usize) -> bool {
+    pub fn may_queue_request(&self, data: &Data, bytes: usize) -> bool {
         let limit =
             data.client_memory().budget(data.config().hot_settings().max_client_memory()).limit;
         bytes <= SHORT || self.total.load(Ordering::Relaxed) <= limit / 2
@@ -54,7 +54,7 @@ impl QueuedRequests {
 impl QueuedRequest {
     /// Marks the request as no longer queued. It still counts as client memory until the returned
     /// guard is dropped.
-    pub fn start(self) -> OwnedMemoryCharge {
+    pub fn mark_started(self) -> OwnedMemoryCharge {
         self.held
     }
 }

@@ -44,7 +44,7 @@ impl KeyViews {
     }
 
     /// Returns how long the current view has been in effect.
-    pub fn age(&self) -> Duration {
+    pub fn current_view_age(&self) -> Duration {
         clock::monotonic_now().saturating_sub(Duration::from_micros(self.changed_at.load(SeqCst)))
     }
 

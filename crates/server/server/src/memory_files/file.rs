@@ -23,7 +23,7 @@ pub(crate) struct SizeLimitedFile {
 
 impl SizeLimitedFile {
     /// Creates an empty file on the heap, which may have up to `capacity` bytes.
-    pub fn on_heap(files: &Arc<MemoryFiles>, capacity: u64) -> io::Result<SizeLimitedFile> {
+    pub fn create_on_heap(files: &Arc<MemoryFiles>, capacity: u64) -> io::Result<SizeLimitedFile> {
         let file = MemoryDisk::new().open(Path::new("unnamed"), Access::CreateNew { capacity })?;
         Ok(SizeLimitedFile { file, files: Arc::clone(files), is_on_heap: true })
     }

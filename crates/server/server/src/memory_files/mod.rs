@@ -164,7 +164,8 @@ mod tests {
     #[test]
     fn files_share_the_budget_and_return_their_part() {
         let files = with_budget(1000);
-        let [first, second] = [(); 2].map(|()| SizeLimitedFile::on_heap(&files, 5000).unwrap());
+        let [first, second] =
+            [(); 2].map(|()| SizeLimitedFile::create_on_heap(&files, 5000).unwrap());
         first.allocate(600).unwrap();
         assert_eq!(second.allocate(500).unwrap_err().kind(), io::ErrorKind::StorageFull);
         assert_eq!((second.length(), files.free_bytes()), (0, 400));
@@ -177,7 +178,8 @@ mod tests {
     #[test]
     fn released_space_can_be_used_again_while_the_files_exceed_the_budget() {
         let files = with_budget(1000);
-        let [reserve, copy] = [(); 2].map(|()| SizeLimitedFile::on_heap(&files, 5000).unwrap());
+        let [reserve, copy] =
+            [(); 2].map(|()| SizeLimitedFile::create_on_heap(&files, 5000).unwrap());
         reserve.allocate(900).unwrap();
         let state = || (files.free_bytes(), files.usage().unwrap().excess);
         files.set_budget(500, DiskFullness::Ample);

@@ -90,7 +90,7 @@ impl ReplicationPosition {
     /// Returns whether `store` contains a replication position.
     pub fn exists_in(store: &KvStore) -> bool {
         let has_key = || store.keyspace(CHANGES.name, Keyspace::ordered())?.contains(KEY);
-        ChangeStream::exists_in(store) && has_key().unwrap_or(false)
+        ChangeStream::exists_in_store(store) && has_key().unwrap_or(false)
     }
 
     /// Adds the position record to a batch. The [bookkeeping

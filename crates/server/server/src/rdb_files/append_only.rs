@@ -45,7 +45,7 @@ impl<'c> AppendOnlyFiles<'c> {
         AppendOnlyFiles { config, folder, manifest, before_redis_7: config.dir.join(name) }
     }
 
-    pub(super) fn manifest(&self) -> &Path {
+    pub(super) fn manifest_path(&self) -> &Path {
         &self.manifest
     }
 

@@ -27,7 +27,9 @@ use super::names::NODE_FILE;
 use super::outdated::outdated_rdb_path;
 use super::own_files::{self, files_with_data, read_saved_marker};
 use super::save::dump_path;
-use super::verdict::{RedisFilesState, Role, StartupAction, StoreState, choose_startup_action};
+use super::verdict::{
+    RedisFilesState, ServerKind, StartupAction, StoreState, choose_startup_action,
+};
 use super::{earlier_store, instances};
 
 /// Name of the file in which older builds, which predate [`KnownFiles`], recorded fingerprints of
@@ -61,7 +63,11 @@ pub(crate) fn reconcile_data_files(config: &Config, sources: &ConfigSources) -> 
         return remove_export_complete_marker(directory);
     }
     let was_node = directory.join(NODE_FILE).exists();
-    let role = if was_node || config.cluster == Switch::Yes { Role::Node } else { Role::Single };
+    let role = if was_node || config.cluster == Switch::Yes {
+        ServerKind::Node
+    } else {
+        ServerKind::Single
+    };
     let own = match was_node {
         true => present.clone(),
         false => instances::find_matching_store(config, sources, present.as_deref())?,
@@ -101,7 +107,12 @@ pub(crate) fn is_store_moved_aside(config: &Config) -> bool {
 
 /// Decides what to do with the store in `folder`. Returns an error if the server must refuse to
 /// start.
-fn judge(config: &Config, sources: &ConfigSources, role: Role, folder: &Path) -> io::Result<Fate> {
+fn judge(
+    config: &Config,
+    sources: &ConfigSources,
+    role: ServerKind,
+    folder: &Path,
+) -> io::Result<Fate> {
     let mut known = KnownFiles::read_from_folder(&config.dir, folder.to_owned())?;
     recognise(config, &mut known)?;
     let saved = read_saved_marker(&config.dir, folder, &known);
@@ -165,7 +176,7 @@ fn advice_after_failed_save(config: &Config) -> String {
     )
 }
 
-fn refusal(files: RedisFilesState, role: Role, names: &str, folder: &Path) -> String {
+fn refusal(files: RedisFilesState, role: ServerKind, names: &str, folder: &Path) -> String {
     let store = folder.display();
     let list = folder.join(LIST_FILE_NAME);
     let forget = format!("remove {}", list.display());
@@ -178,7 +189,7 @@ fn refusal(files: RedisFilesState, role: Role, names: &str, folder: &Path) -> St
         );
     }
     let steps = match (role, files) {
-        (Role::Node, _) => {
+        (ServerKind::Node, _) => {
             "start a single server on them in a new directory, and `migrate` from it".to_owned()
         }
         (_, RedisFilesState::Unclear) => format!(
@@ -231,7 +242,7 @@ struct StoreProperties {
 struct Inspection<'a> {
     config: &'a Config,
     sources: &'a ConfigSources,
-    role: Role,
+    role: ServerKind,
     folder: &'a Path,
     known: KnownFiles,
     /// The fingerprint of the Redis data file that held a complete copy of the store's data at the
@@ -253,7 +264,7 @@ impl Inspection<'_> {
         let mut state = RedisFilesState::Unchanged;
         let mut changed = Vec::new();
         for file in &all {
-            let is_chosen = self.role == Role::Node || is_chosen(config, choice, file);
+            let is_chosen = self.role == ServerKind::Node || is_chosen(config, choice, file);
             let own = if is_chosen { self.file(file, choice)? } else { RedisFilesState::Unchanged };
             if own != RedisFilesState::Unchanged {
                 state = state.max(own);
@@ -265,7 +276,7 @@ impl Inspection<'_> {
             DataFileChoice::Open => None,
             DataFileChoice::AppendOnly if append_only.exists() => None,
             DataFileChoice::AppendOnly if self.known.file_names().last() == Some(&names) => {
-                Some(append_only.manifest().to_owned())
+                Some(append_only.manifest_path().to_owned())
             }
             // If the previous server ran without `appendonly`, it left its data in the RDB file.
             DataFileChoice::Rdb | DataFileChoice::AppendOnly => {
@@ -283,7 +294,7 @@ impl Inspection<'_> {
         // manifest is marked as outdated, so a load that uses it would read nothing.
         let loaded = self.files_to_load();
         let is_loaded = changed.iter().any(|file| loaded.contains(file));
-        let is_harmless = state <= RedisFilesState::Rewritten && self.role == Role::Node
+        let is_harmless = state <= RedisFilesState::Rewritten && self.role == ServerKind::Node
             || state <= RedisFilesState::EarlierState && self.known.is_empty();
         let is_clear = changed.is_empty() || is_loaded || is_harmless;
         Ok((if is_clear { state } else { RedisFilesState::Unclear }, changed))
@@ -291,7 +302,7 @@ impl Inspection<'_> {
 
     fn file(&mut self, file: &Path, choice: DataFileChoice) -> io::Result<RedisFilesState> {
         let content = fingerprint(file)?;
-        let was_passed_over = choice != DataFileChoice::Open && self.role == Role::Single;
+        let was_passed_over = choice != DataFileChoice::Open && self.role == ServerKind::Single;
         match self.known.provenance(file) {
             Some(FileProvenance::Ignored) if was_passed_over => {
                 return Ok(RedisFilesState::Unclear);
@@ -304,7 +315,7 @@ impl Inspection<'_> {
             // The file has been copied into the directory again, with the same content. It
             // overrides the store's later writes only if the server runs as a drop-in replacement
             // for Redis, because operators would not expect that in other setups.
-            Some(_) if choice == DataFileChoice::Open && self.role == Role::Single => {
+            Some(_) if choice == DataFileChoice::Open && self.role == ServerKind::Single => {
                 return Ok(RedisFilesState::Unclear);
             }
             Some(_) => return Ok(RedisFilesState::Rewritten),
@@ -334,7 +345,7 @@ impl Inspection<'_> {
         Ok(match (self.saved.is_some(), self.known.is_in_original_location()) {
             (true, true) => StoreState::Saved,
             (true, false) => StoreState::SavedCopy,
-            _ if self.role == Role::Single && self.has_no_own_data()? => StoreState::Empty,
+            _ if self.role == ServerKind::Single && self.has_no_own_data()? => StoreState::Empty,
             _ if self.known.is_empty() => StoreState::Unlisted,
             (false, true) => StoreState::InPlace,
             (false, false) => StoreState::Copied,

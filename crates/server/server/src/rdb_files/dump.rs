@@ -121,7 +121,7 @@ impl Dump {
         if basis == DumpSource::Snapshot {
             return Dump::begin(server, queue_ids, observe);
         }
-        let copy = StoreCopy::reserve(&server.data);
+        let copy = StoreCopy::reserve_folder(&server.data);
         let link = || (observe(), copy.hard_link_files(&server.data));
         let (mut dump, (observed, linked)) = Dump::begin(server, queue_ids, link)?;
         linked.map_err(io::Error::other)?;
@@ -200,7 +200,7 @@ impl Dump {
                         self.reader.approximate_key_count(keyspace)?,
                     )?;
                 }
-                writer.key(&key?)?;
+                writer.append_key(&key?)?;
                 keys += 1;
             }
         }

@@ -185,7 +185,7 @@ pub(super) fn read_files(server: &Arc<Server>, files: &[PathBuf]) -> Result<u64,
             number + 1 == files.len() && config.aof_load_truncated == Switch::Yes;
         loader.file()?;
     }
-    server.data.expiry_clock().set(0);
+    server.data.expiry_clock().correct_and_start(0);
     let seconds = server.loading.elapsed_seconds();
     let skipped = loader.skipped;
     tracing::info!(

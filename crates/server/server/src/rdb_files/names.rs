@@ -43,7 +43,7 @@ const OWN: [&str; 17] = [
 ];
 
 /// Rejects settings that would give a Redis data file a name reserved by the server.
-pub(crate) fn check_settings(config: &Config) -> Result<(), String> {
+pub(crate) fn reject_reserved_file_names(config: &Config) -> Result<(), String> {
     for (option, name) in [
         ("dbfilename", config.dbfilename.as_str()),
         ("appendfilename", config.appendfilename.as_str()),

@@ -156,7 +156,8 @@ pub(crate) fn take_ownership_of_files(config: &Config, sources: &ConfigSources) 
 pub(crate) fn move_redis_files_aside(config: &Config, sources: &ConfigSources) {
     let mut files = data_files(config);
     files.extend(
-        Some(AppendOnlyFiles::from_config(config).manifest().to_owned()).filter(|it| it.is_file()),
+        Some(AppendOnlyFiles::from_config(config).manifest_path().to_owned())
+            .filter(|it| it.is_file()),
     );
     if !files.is_empty() {
         match back_up_original_files(config, &files)

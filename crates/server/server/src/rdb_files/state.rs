@@ -193,7 +193,7 @@ impl Checkpoints {
     }
 
     /// Returns the duration of the last save in seconds, or `None` if no save has succeeded yet.
-    pub fn last_save_seconds(&self) -> Option<u64> {
+    pub fn last_save_duration_seconds(&self) -> Option<u64> {
         (self.save_count() > 0).then(|| self.took.load(Ordering::Relaxed) / 1000)
     }
 }

@@ -33,7 +33,7 @@ pub(crate) fn remove_store_copy(directory: &Path) {
 impl StoreCopy {
     /// Reserves the folder that will hold the copy of the store. If another copy is being opened,
     /// this waits for it.
-    pub fn reserve(data: &Data) -> StoreCopy {
+    pub fn reserve_folder(data: &Data) -> StoreCopy {
         StoreCopy { directory: data.directory().to_owned(), _lock: FOLDER_LOCK.lock() }
     }
 

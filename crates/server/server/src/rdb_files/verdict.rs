@@ -49,7 +49,7 @@ pub(super) enum RedisFilesState {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Role {
+pub(super) enum ServerKind {
     /// A standalone server. This includes a replica, which serves the data from its own files until
     /// it has connected to its primary.
     Single,
@@ -84,14 +84,14 @@ pub(super) enum StartupAction {
 
 pub(super) fn choose_startup_action(
     files: RedisFilesState,
-    role: Role,
+    role: ServerKind,
     store: StoreState,
 ) -> StartupAction {
     use RedisFilesState::*;
     match (files, role, store) {
         (Unchanged, ..) | (EarlierState, _, StoreState::Unlisted) => StartupAction::Continue,
-        (Removed | PartlyRemoved | Rewritten, Role::Node, _) => StartupAction::Continue,
-        (_, Role::Node, _) => StartupAction::Refuse,
+        (Removed | PartlyRemoved | Rewritten, ServerKind::Node, _) => StartupAction::Continue,
+        (_, ServerKind::Node, _) => StartupAction::Refuse,
         (Removed | PartlyRemoved, _, StoreState::Copied | StoreState::Unlisted) => {
             StartupAction::Continue
         }
@@ -127,7 +127,7 @@ mod tests {
             (RedisFilesState::PartlyRemoved, "RRRCRC", "CCCCCC"),
             (RedisFilesState::Removed, "LRLCRC", "CCCCCC"),
         ] {
-            for (role, expected) in [(Role::Single, single), (Role::Node, node)] {
+            for (role, expected) in [(ServerKind::Single, single), (ServerKind::Node, node)] {
                 let letter = |store| {
                     format!("{:?}", choose_startup_action(files, role, store))[..1].to_owned()
                 };

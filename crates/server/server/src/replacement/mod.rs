@@ -85,7 +85,10 @@ pub(crate) fn new_staged_dataset() -> Arc<StagedDataset> {
 }
 
 /// Returns whether any node is currently replacing the dataset.
-pub(crate) fn is_running(cluster: Option<&ClusterHandle>, loading: &LoadingState) -> bool {
+pub(crate) fn is_replacement_running(
+    cluster: Option<&ClusterHandle>,
+    loading: &LoadingState,
+) -> bool {
     ReplacementMarker::current(cluster, loading)
         .is_some_and(|mark| mark.phase != ReplacementPhase::Discarding)
 }

@@ -15,7 +15,7 @@ use aryavarth_resp::{Args, Decoder, cmd};
 use aryavarth_types::integer::parse_i64;
 use aryavarth_types::validity::format_key_for_message;
 
-use super::{check_command, failed};
+use super::{decode_single_command, failed};
 use crate::rdb_files::{CommandApplier, RejectedCommand};
 use crate::server::Server;
 
@@ -104,7 +104,7 @@ impl<'s> RestoreWriter<'s> {
 
     /// Queues an encoded command. A returned error may come from an earlier command.
     pub fn enqueue_command(&mut self, database: u16, command: Vec<u8>) -> Result<()> {
-        check_command(&mut Decoder::default(), &command)?;
+        decode_single_command(&mut Decoder::default(), &command)?;
         if std::mem::replace(&mut self.database, database) != database {
             self.add(cmd("SELECT").number_arg(database.into()).to_resp_bytes())?;
         }
@@ -159,7 +159,7 @@ impl<'s> RestoreWriter<'s> {
         refused: Option<RejectedCommand>,
     ) -> Result<()> {
         let mut decoder = Decoder::default();
-        let words = check_command(&mut decoder, &command.command)?;
+        let words = decode_single_command(&mut decoder, &command.command)?;
         let spec = self.server.acl.commands.find_for_request(words);
         let keys = spec.into_iter().flat_map(|spec| spec.accessed_keys(&words));
         let keys: Vec<_> =

@@ -16,7 +16,7 @@ const LONGEST_WAIT: Duration = Duration::from_millis(500);
 /// Returns a future for the repair that may resolve `error`, or `None` if no repair applies or the
 /// request has already waited too often.
 #[cold]
-pub(crate) fn repair(
+pub(crate) fn wait_for_repair(
     server: &Server,
     error: &CommandError,
     wait_count: u8,

@@ -136,7 +136,7 @@ impl DetachedContext {
             &cold_reads,
             &touched,
         );
-        turn.unit = UnitOfWork::on_dedicated_thread(
+        turn.unit = UnitOfWork::for_dedicated_thread(
             server.data.new_memory_charge(self.session.request_origin()),
         );
         turn.access.set_read_source(self.source);

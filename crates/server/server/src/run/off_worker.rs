@@ -197,7 +197,7 @@ impl<'e, U: OffloadedRequest> Execution<'e, U> {
             if U::MODE != CommandMode::Single {
                 return Err(error);
             }
-            let repair = corruption::repair(self.server, &error, waits);
+            let repair = corruption::wait_for_repair(self.server, &error, waits);
             let (cluster, repair) = self.server.cluster.as_ref().zip(repair).ok_or(error)?;
             cluster.runtime.block_on(repair);
             reply.roll_back_to(start);

@@ -72,7 +72,7 @@ impl<'s> RequestExecutor<'s> {
             may_change_role: false,
             received: None,
             postponed_job: None,
-            unit: UnitOfWork::on_worker(server.data.new_memory_charge(sender)),
+            unit: UnitOfWork::for_worker(server.data.new_memory_charge(sender)),
         }
     }
 

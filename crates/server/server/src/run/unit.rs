@@ -85,14 +85,14 @@ pub(crate) struct UnitOfWork<'s> {
 
 impl<'s> UnitOfWork<'s> {
     #[inline]
-    pub(super) fn on_worker(memory: MemoryCharge<'s>) -> UnitOfWork<'s> {
+    pub(super) fn for_worker(memory: MemoryCharge<'s>) -> UnitOfWork<'s> {
         UnitOfWork { effects: Vec::new(), line_bytes: 0, memory, thread: None }
     }
 
-    pub(super) fn on_dedicated_thread(memory: MemoryCharge<'s>) -> UnitOfWork<'s> {
+    pub(super) fn for_dedicated_thread(memory: MemoryCharge<'s>) -> UnitOfWork<'s> {
         UnitOfWork {
             thread: Some(Box::new(DedicatedThreadState::begin())),
-            ..UnitOfWork::on_worker(memory)
+            ..UnitOfWork::for_worker(memory)
         }
     }
 

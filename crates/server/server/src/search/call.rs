@@ -52,7 +52,7 @@ pub(crate) fn prepare_search_call(
             (RequestOrigin::Node, _) | (_, ReadSource::Follower) => {
                 Some(cx.server().loading.active_flag())
             }
-            _ => Some(cx.server().loading.reject_clients_flag()),
+            _ => Some(cx.server().loading.client_rejection_flag()),
         },
         began,
         delays_others: Box::new(move || always_delays || server.jobs.has_waiting_searches()),

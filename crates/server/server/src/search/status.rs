@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use aryavarth_indexer::SearchIndexStatus;
-use aryavarth_node::SearchState;
+use aryavarth_node::SearchReadiness;
 use aryavarth_settings::Switch;
 
 use crate::server::Server;
@@ -23,7 +23,7 @@ pub(crate) fn index_statuses(server: &Server) -> Vec<(Vec<u8>, SearchIndexStatus
 }
 
 /// Returns whether searches would succeed, wait or fail if this node were the leader.
-pub(crate) fn node_search_state(server: &Server) -> SearchState {
+pub(crate) fn node_search_state(server: &Server) -> SearchReadiness {
     let is_loading = matches!(server.catalog_if_loaded(), Ok(None));
     let indexes = index_statuses(server);
     let is_behind = |status: &SearchIndexStatus| {
@@ -31,11 +31,11 @@ pub(crate) fn node_search_state(server: &Server) -> SearchState {
     };
     let is_off = server.config.snapshot().search_indexing == Switch::No;
     if indexes.iter().any(|(_, status)| is_off || status.is_too_large || status.has_failed) {
-        SearchState::Unavailable
+        SearchReadiness::Unavailable
     } else if is_loading || indexes.iter().any(|(_, status)| is_behind(status)) {
-        SearchState::Building
+        SearchReadiness::Building
     } else {
-        SearchState::Ready
+        SearchReadiness::Ready
     }
 }
 

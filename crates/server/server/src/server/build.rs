@@ -176,7 +176,7 @@ fn open_changes(
     let keep = config.change_retention().unwrap_or_default();
     // Every cluster node needs the change stream's keyspace, because another node may record
     // changes.
-    if keep.is_zero() && config.cluster == Switch::No && !ChangeStream::exists_in(store) {
+    if keep.is_zero() && config.cluster == Switch::No && !ChangeStream::exists_in_store(store) {
         return Ok(None);
     }
     let stream =

@@ -23,7 +23,7 @@ impl Server {
 
     /// Notifies clients when a shard's leader changes, and scans for keys that are about to expire.
     /// Called several times a second.
-    pub(crate) fn check_leaders_and_expiry(self: &Arc<Server>) {
+    pub(crate) fn poll_leader_changes_and_expiry(self: &Arc<Server>) {
         if !self.notifier.needs_expiry_tracking() {
             return;
         }

@@ -27,7 +27,7 @@ impl Server {
     /// Returns the setting that could not be applied, in which case nothing has changed.
     pub fn reconfigure(&self, changes: &ConfigChanges) -> Result<(), RejectedChangeError> {
         for name in &changes.set {
-            peer_port::check_setting(
+            peer_port::check_peer_port_allows_setting(
                 &self.config,
                 &self.shared,
                 name,

@@ -12,7 +12,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use aryavarth_base::clock;
 use aryavarth_node::{CertificateFile, ExpiringCertificate};
-use aryavarth_settings::{ClientCertificates, Config};
+use aryavarth_settings::{ClientCertificatePolicy, Config};
 use parking_lot::{Mutex, MutexGuard};
 use x509_cert::certificate::{CertificateInner, Raw};
 use x509_cert::der::Decode;
@@ -69,7 +69,7 @@ impl CertificateExpiries {
             return;
         }
         self.note_chain(CertificateFile::Server, config.tls_cert_file.as_ref());
-        if config.tls_auth_clients != ClientCertificates::No
+        if config.tls_auth_clients != ClientCertificatePolicy::No
             && let Some(path) = &config.tls_ca_cert_file
         {
             // Clients may rely on any of these authorities, so track the one that expires next.

@@ -38,7 +38,7 @@ impl TransientLocation {
         memory: &Arc<MemoryFiles>,
         capacity: u64,
     ) -> io::Result<Arc<dyn DiskFile>> {
-        let in_memory = SizeLimitedFile::on_heap(memory, capacity)?;
+        let in_memory = SizeLimitedFile::create_on_heap(memory, capacity)?;
         if let TransientLocation::Volume(directory) = self
             && let Ok(on_volume) = create_unnamed(disk, directory, capacity)
         {

@@ -70,11 +70,11 @@ impl Acceptor {
         connections.handle.send(WorkerMessage::Resume);
     }
 
-    pub fn accept_all(&mut self, connections: &mut Connections) {
+    pub fn accept_on_all_listeners(&mut self, connections: &mut Connections) {
         (0..self.listeners.len()).for_each(|number| self.accept(number, connections));
     }
 
-    pub fn retry(&mut self, connections: &mut Connections) {
+    pub fn retry_failed_accepts(&mut self, connections: &mut Connections) {
         self.failed.clone().into_iter().for_each(|number| self.accept(number, connections));
     }
 

@@ -22,7 +22,7 @@ impl Connections {
     pub(super) fn enforce_limits(&mut self, now: Duration) {
         let tokens: Vec<usize> = self.slab.iter().map(|(token, _)| token).collect();
         let timeout = self.server.config.hot_settings().idle_timeout();
-        let auth_timeout = self.server.config.snapshot().auth_timeout.positive_duration();
+        let auth_timeout = self.server.config.snapshot().auth_timeout.nonzero_duration();
         let term = self.server.replicated.as_ref().and_then(|it| it.leadership.term());
         for token in tokens {
             if self.slab[token].session.bound_term().is_some_and(|tied| Some(tied) != term) {

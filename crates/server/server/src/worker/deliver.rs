@@ -11,7 +11,7 @@ use aryavarth_base::clock;
 use aryavarth_connections::clients::message::PushContent;
 use aryavarth_connections::clients::{Clients, PushDelivery, SubscriptionKind};
 use aryavarth_connections::net::OutputBuffer;
-use aryavarth_connections::notify::RecipientSearch;
+use aryavarth_connections::notify::RecipientSearchProgress;
 use aryavarth_resp::{Protocol, Reply};
 use aryavarth_settings::LiveConfig;
 
@@ -37,7 +37,7 @@ pub(super) struct DeliveryQueue {
     /// Number of recipients that have already been given the first queued message.
     recipients: usize,
     /// The progress made in finding the recipients of the first [`PushContent::Unaddressed`].
-    addressing: RecipientSearch,
+    addressing: RecipientSearchProgress,
 }
 
 impl DeliveryQueue {
@@ -63,7 +63,7 @@ impl DeliveryQueue {
                     }
                     continue;
                 }
-                self.addressing = RecipientSearch::default();
+                self.addressing = RecipientSearchProgress::default();
             }
             let at_once =
                 if delivery.content.length() > EARLY_SEND_THRESHOLD { 1 } else { AT_ONCE };

@@ -79,10 +79,10 @@ impl Worker {
                 }
                 WorkerMessage::CheckLogins => {
                     connections.close_revoked_connections();
-                    self.subscription_check.begin(connections);
+                    self.subscription_check.begin_if_needed(connections);
                 }
                 WorkerMessage::Deliver(deliveries) => self.deliveries.queue.extend(deliveries),
-                WorkerMessage::Resume => self.acceptor.accept_all(connections),
+                WorkerMessage::Resume => self.acceptor.accept_on_all_listeners(connections),
                 WorkerMessage::Stop => self.stop(),
             }
             if clock::monotonic_now().saturating_sub(begun) >= STEP {

@@ -23,7 +23,7 @@ const AT_ONCE: usize = 64;
 
 /// The subscriptions that a worker has yet to check.
 #[derive(Debug, Default)]
-pub(super) struct SubscriptionCheck {
+pub(super) struct SubscriptionCheckPass {
     /// The ACL generation against which permissions were last checked.
     generation: u64,
     /// Whether the ACL rules have changed. If so, this pass must check the permissions for each
@@ -36,14 +36,14 @@ pub(super) struct SubscriptionCheck {
     last: Option<Subscription>,
 }
 
-impl SubscriptionCheck {
+impl SubscriptionCheckPass {
     pub fn is_finished(&self) -> bool {
         self.tokens.is_empty()
     }
 
     /// Starts revalidating the clients' subscriptions if permissions have changed or shards may
     /// have moved.
-    pub fn begin(&mut self, connections: &Connections) {
+    pub fn begin_if_needed(&mut self, connections: &Connections) {
         let server = &connections.server;
         let generation = server.acl.generation();
         let has_new_rules = self.generation != generation;
@@ -56,7 +56,7 @@ impl SubscriptionCheck {
         let receivers =
             connections.slab.iter().filter(|(_, it)| it.session.receives_push_messages());
         let tokens = receivers.map(|(token, _)| token).collect();
-        *self = SubscriptionCheck { generation, has_new_rules, tokens, last: None };
+        *self = SubscriptionCheckPass { generation, has_new_rules, tokens, last: None };
     }
 
     /// Schedules a check of a connection's subscriptions. The connection may have missed an earlier

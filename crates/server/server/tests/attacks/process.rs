@@ -31,7 +31,7 @@ impl Server {
     pub fn start(settings: &[&str]) -> Server {
         let machine = MACHINE.lock().unwrap_or_else(PoisonError::into_inner);
         let server = TestServer::new()
-            .with_port()
+            .with_free_tcp_port()
             .set("durability", "os")
             .set("segment-size", "64mb")
             .set("proto-max-bulk-len", MAX_ARGUMENT_LENGTH)

@@ -65,7 +65,8 @@ fn many_connections_and_addresses_do_not_allow_many_guesses() {
 
 #[test]
 fn a_client_with_a_wrong_password_does_not_stop_others_at_its_address() {
-    let host = InProcessServer::start(TestServer::new().with_port().set("requirepass", "secret"));
+    let host =
+        InProcessServer::start(TestServer::new().with_free_tcp_port().set("requirepass", "secret"));
     let connect = || Client::connect(host.port());
     let logs_in = |password: &str| connect().query(&cmd("AUTH").arg(password)).unwrap().is_ok();
     for guess in ["0", "1", "2", "3", "outdated"] {

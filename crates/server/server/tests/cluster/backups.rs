@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use aryavarth_testkit::cluster::{Client, Outcome};
 use aryavarth_testkit::{
-    Connection, Reply, TestCluster, TestServer, Timeouts, eventually, wait_for_value,
+    Connection, Reply, TestCluster, TestServer, TimeoutPreset, eventually, wait_for_value,
 };
 use tempfile::TempDir;
 
@@ -185,7 +185,7 @@ fn back_up(cluster: &TestCluster, node: usize, to: &Path) -> String {
 fn each_shard_of_a_backup_is_consistent_and_deleted_keys_stay_deleted() {
     let scratch = TempDir::new().unwrap();
     let path = |name: &str| -> PathBuf { scratch.path().join(name) };
-    let cluster = TestCluster::new_unstarted(4, 5).with_timeouts(Timeouts::Short).start_all();
+    let cluster = TestCluster::new_unstarted(4, 5).with_timeouts(TimeoutPreset::Short).start_all();
     fill(&cluster, scratch.path());
     let traffic = Traffic::begin(&cluster);
     let mut last = BTreeMap::new();
@@ -212,7 +212,7 @@ fn each_shard_of_a_backup_is_consistent_and_deleted_keys_stay_deleted() {
 fn a_backup_survives_leader_changes_node_crashes_and_shard_splits() {
     let scratch = TempDir::new().unwrap();
     let mut cluster =
-        TestCluster::new_unstarted(3, None).with_timeouts(Timeouts::Short).start_all();
+        TestCluster::new_unstarted(3, None).with_timeouts(TimeoutPreset::Short).start_all();
     fill(&cluster, scratch.path());
     let traffic = Traffic::begin(&cluster);
     let ids: Vec<String> = (0..3).map(|node| cluster.node_id(node).to_string()).collect();

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster, Timeouts, wait_for_value};
+use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster, TimeoutPreset, wait_for_value};
 use aryavarth_topology::Slot;
 use aryavarth_topology::status::{ClusterCondition, ClusterStatus, ShardStatus};
 
@@ -94,7 +94,7 @@ pub fn assert_keys_present(cluster: &TestCluster, keys: &[String], length: usize
 #[test]
 fn large_shards_are_split_and_others_are_not() {
     let mut cluster = TestCluster::new_unstarted(3, None)
-        .with_timeouts(Timeouts::Medium)
+        .with_timeouts(TimeoutPreset::Medium)
         .with_args(&["--balance-period", "2s"])
         .start_all();
     let keys = keys_below_slot(5000, 100);
@@ -119,7 +119,7 @@ fn large_shards_are_split_and_others_are_not() {
 fn a_lasting_load_splits_its_shard_and_is_spread_over_the_leaders() {
     let settings = &["--balance-period", "3s", "--shard-split-load", "20"];
     let cluster = TestCluster::new_unstarted(3, None)
-        .with_timeouts(Timeouts::Short)
+        .with_timeouts(TimeoutPreset::Short)
         .with_args(settings)
         .start_all();
     let keys = keys_below_slot(5456, 200);
@@ -148,7 +148,7 @@ fn a_lasting_load_splits_its_shard_and_is_spread_over_the_leaders() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_fourth_host_takes_its_share_of_uneven_data() {
     let mut cluster = TestCluster::new_unstarted(3, None)
-        .with_timeouts(Timeouts::Short)
+        .with_timeouts(TimeoutPreset::Short)
         .with_args(&["--balance-period", "2s"])
         .start_all();
     let load = LoadGenerator::start(&cluster);
@@ -179,7 +179,7 @@ fn a_fourth_host_takes_its_share_of_uneven_data() {
 fn a_replicated_server_is_led_in_the_preferred_zone_and_never_split() {
     let settings = &["--replicated", "--shard-split-size", "64kb", "--balance-period", "1s"];
     let mut cluster =
-        TestCluster::new_unstarted(3, None).with_timeouts(Timeouts::Short).with_args(settings);
+        TestCluster::new_unstarted(3, None).with_timeouts(TimeoutPreset::Short).with_args(settings);
     (0..3).for_each(|node| cluster.configure(node, &["--zone", &format!("zone-{node}")]));
     let cluster = cluster.start_all();
     write_keys(&cluster, &keys_below_slot(Slot::COUNT, 50), 30_000);

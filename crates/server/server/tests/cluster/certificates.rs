@@ -4,7 +4,7 @@
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use aryavarth_testkit::{TestCluster, Timeouts, eventually};
+use aryavarth_testkit::{TestCluster, TimeoutPreset, eventually};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, KeyUsagePurpose};
 
 use crate::load::LoadGenerator;
@@ -70,7 +70,7 @@ impl Files {
 }
 
 fn start(directory: &Path, authority: &Authority, valid: Duration) -> (TestCluster, Files) {
-    let cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Shipped);
+    let cluster = TestCluster::new_unstarted(3, 4).with_timeouts(TimeoutPreset::Shipped);
     let files = Files(directory.to_owned());
     for node in 0..3 {
         files.trust(node, &[authority]);
@@ -94,7 +94,7 @@ fn reload(cluster: &TestCluster) {
 fn a_node_to_which_others_cannot_connect_does_not_join() {
     let directory = tempfile::tempdir().unwrap();
     let authority = Authority::new();
-    let cluster = TestCluster::new_unstarted(4, 4).with_timeouts(Timeouts::Shipped);
+    let cluster = TestCluster::new_unstarted(4, 4).with_timeouts(TimeoutPreset::Shipped);
     let files = Files(directory.path().to_owned());
     for node in 0..4 {
         files.trust(node, &[&authority]);
@@ -175,7 +175,7 @@ fn the_status_follows_each_reloaded_certificate() {
     let directory = tempfile::tempdir().unwrap();
     let authority = Authority::new();
     let files = Files(directory.path().to_owned());
-    let mut cluster = TestCluster::new_unstarted(3, 1).with_timeouts(Timeouts::Shipped);
+    let mut cluster = TestCluster::new_unstarted(3, 1).with_timeouts(TimeoutPreset::Shipped);
     for node in 0..3 {
         files.trust(node, &[&authority]);
         files.issue(&cluster, node, &authority, YEAR);

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Lines};
 use std::process::{Child, ChildStdout, Stdio};
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Reply, TestCluster, Timeouts};
+use aryavarth_testkit::{Reply, TestCluster, TimeoutPreset};
 use serde_json::Value;
 
 use crate::replicated::{assert_replies, connect, leader_and_followers, reply_text, run_command};
@@ -164,7 +164,7 @@ fn assert_counted(cluster: &TestCluster, consumer: &mut Consumer) -> String {
 #[ignore = "long; `.ci/run full` runs it"]
 fn no_change_is_missed_or_repeated_when_the_leader_is_killed() {
     let mut cluster = TestCluster::new_unstarted(3, None)
-        .with_timeouts(Timeouts::Short)
+        .with_timeouts(TimeoutPreset::Short)
         .with_args(&["--replicated", "--changes-keep", "1h"])
         .start_all();
     let mut consumer = Consumer::start(&cluster, &[]);
@@ -184,7 +184,7 @@ fn no_change_is_missed_or_repeated_when_the_leader_is_killed() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn the_changes_of_a_key_stay_in_order_when_its_shard_is_split() {
     let mut cluster = TestCluster::new_unstarted(3, None)
-        .with_timeouts(Timeouts::Short)
+        .with_timeouts(TimeoutPreset::Short)
         .with_args(KEEP)
         .start_all();
     let mut live = Consumer::start(&cluster, &[]);
@@ -208,7 +208,7 @@ fn the_changes_of_a_key_stay_in_order_when_its_shard_is_split() {
 #[test]
 fn a_shard_that_is_split_off_before_the_first_change_has_all_its_changes() {
     let cluster = TestCluster::new_unstarted(3, None)
-        .with_timeouts(Timeouts::Medium)
+        .with_timeouts(TimeoutPreset::Medium)
         .with_args(KEEP)
         .start_all();
     cluster.await_shards(3);

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use aryavarth_testkit::{TestCluster, Timeouts};
+use aryavarth_testkit::{TestCluster, TimeoutPreset};
 use redis::RedisResult;
 use redis::cluster::{ClusterClient, ClusterClientBuilder, ClusterConnection, cluster_pipe};
 use redis::cluster_read_routing::RandomReplicaStrategy;
@@ -30,7 +30,8 @@ fn keys() -> impl Iterator<Item = (String, u64)> {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn the_redis_crate_routes_requests_and_finds_a_new_leader() {
-    let mut cluster = TestCluster::new_unstarted(3, 6).with_timeouts(Timeouts::Short).start_all();
+    let mut cluster =
+        TestCluster::new_unstarted(3, 6).with_timeouts(TimeoutPreset::Short).start_all();
     // Wait until leadership is balanced, because the `redis` crate does not follow `MOVED` in
     // pipelines.
     cluster.await_balanced_leaders();

@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use aryavarth_testkit::{Connection, TestCluster, Timeouts, eventually, wait_for_value};
+use aryavarth_testkit::{Connection, TestCluster, TimeoutPreset, eventually, wait_for_value};
 use serde_json::json;
 
 use crate::replicated::{assert_replies, connect, leader_and_followers, reply_text, run_command};
@@ -18,7 +18,7 @@ const DIGEST: &str = "f52fbd32b2b3b86f";
 pub fn start(
     settings: &'static [&'static str],
     shards: Option<u16>,
-    timeouts: Timeouts,
+    timeouts: TimeoutPreset,
 ) -> (TestCluster, tempfile::TempDir) {
     let directory = tempfile::tempdir().unwrap();
     let mut cluster =
@@ -63,7 +63,7 @@ pub fn start_node_and_connect(cluster: &mut TestCluster, node: usize) -> Connect
 
 #[test]
 fn a_sharded_cluster_shares_settings_and_users() {
-    let (mut cluster, directory) = start(&[], Some(1), Timeouts::Medium);
+    let (mut cluster, directory) = start(&[], Some(1), TimeoutPreset::Medium);
     refuse_what_cannot_be_shared(&cluster);
     assert_eq!(
         change_cluster_config(&cluster, 1, "CONFIG CLUSTER-SET timeout 200 maxmemory 1gb"),
@@ -204,7 +204,7 @@ fn show_and_end_differences(cluster: &TestCluster) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_replicated_server_keeps_settings_and_users_without_a_majority() {
-    let (mut cluster, _directory) = start(&["--replicated"], None, Timeouts::Short);
+    let (mut cluster, _directory) = start(&["--replicated"], None, TimeoutPreset::Short);
     let [leader, follower, absent] = leader_and_followers(&cluster);
 
     // The node is down during the first cluster-wide change.
@@ -268,7 +268,7 @@ fn a_value_that_locks_out_all_clients_is_removed_by_way_of_one_node() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_restarted_node_without_a_leader_waits_two_seconds_or_five_with_entries() {
-    let (mut cluster, _directory) = start(&["--replicated"], None, Timeouts::Shipped);
+    let (mut cluster, _directory) = start(&["--replicated"], None, TimeoutPreset::Shipped);
     for (seconds, login) in [(2, "OK"), (5, WRONG_PASSWORD_REPLY)] {
         (0..3).for_each(|node| cluster.kill(node));
         let started = Instant::now();

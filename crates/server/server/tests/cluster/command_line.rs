@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use aryavarth_testkit::{
-    Log, Process, TestCluster, Timeouts, free_port, is_port_free, wait_for_value,
+    Log, Process, TestCluster, TimeoutPreset, free_port, is_port_free, wait_for_value,
 };
 
 /// Runs a CLI command against `node`, asserts that it succeeds, and returns its standard output.
@@ -35,7 +35,7 @@ fn sorted(text: &str) -> Vec<&str> {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_command_finds_its_keys_whichever_node_it_is_sent_to() {
-    let cluster = TestCluster::new_unstarted(3, 3).with_timeouts(Timeouts::Short).start_all();
+    let cluster = TestCluster::new_unstarted(3, 3).with_timeouts(TimeoutPreset::Short).start_all();
     cluster.await_balanced_leaders();
     let names = || (0..12).map(|number| format!("key:{number}"));
     for (number, name) in names().enumerate() {
@@ -72,7 +72,8 @@ fn a_command_finds_its_keys_whichever_node_it_is_sent_to() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn the_first_reachable_address_is_used() {
-    let mut cluster = TestCluster::new_unstarted(3, 3).with_timeouts(Timeouts::Short).start_all();
+    let mut cluster =
+        TestCluster::new_unstarted(3, 3).with_timeouts(TimeoutPreset::Short).start_all();
     cluster.await_balanced_leaders();
     let addresses = cluster.addresses().join(",");
     let run = |words: &[&str]| {
@@ -105,7 +106,8 @@ fn the_first_reachable_address_is_used() {
 
 #[test]
 fn a_command_waits_for_the_next_leader() {
-    let mut cluster = TestCluster::new_unstarted(3, 2).with_timeouts(Timeouts::Medium).start_all();
+    let mut cluster =
+        TestCluster::new_unstarted(3, 2).with_timeouts(TimeoutPreset::Medium).start_all();
     print(&cluster, 0, &["set", "name", "john"]);
     let (code, said) =
         cluster.run_cluster_command(0, &["transfer", "all", &cluster.node_id(0).to_string()]);
@@ -125,7 +127,7 @@ fn import(cluster: &TestCluster, node: usize, file: &Path) -> Child {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_file_is_imported_into_all_shards_while_their_leaders_change() {
     const RECORDS: usize = 40_000;
-    let cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Medium).start_all();
+    let cluster = TestCluster::new_unstarted(3, 4).with_timeouts(TimeoutPreset::Medium).start_all();
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("in.tsv");
     let copy = directory.path().join("out.tsv");

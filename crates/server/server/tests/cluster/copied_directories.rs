@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use aryavarth_testkit::{Reply, TestCluster, Timeouts, eventually, wait_for_value};
+use aryavarth_testkit::{Reply, TestCluster, TimeoutPreset, eventually, wait_for_value};
 
 use crate::replicated::{connect, run_command};
 
@@ -13,7 +13,7 @@ const REFUSED: Option<i32> = Some(14);
 /// Configures, but does not start, three nodes that list each other in their `join` setting.
 fn environment() -> TestCluster {
     let mut cluster = TestCluster::new_unstarted(3, None)
-        .with_timeouts(Timeouts::Short)
+        .with_timeouts(TimeoutPreset::Short)
         .with_args(&["--replicated"]);
     let peers: Vec<&str> = (0..3).map(|node| cluster.peer_address(node)).collect();
     cluster.set_join_address(Some(peers.join(",")));
@@ -116,7 +116,7 @@ fn a_node_whose_registered_host_name_leads_to_its_new_address_needs_no_confirmat
     // The node moves to 127.0.0.1, because `localhost` is the only host name that resolves on every
     // test machine.
     let mut cluster = TestCluster::new_unstarted(3, None)
-        .with_timeouts(Timeouts::Short)
+        .with_timeouts(TimeoutPreset::Short)
         .with_args(&["--replicated"]);
     let port = aryavarth_testkit::free_port("127.0.0.1");
     let client = cluster.address(2).to_owned();
@@ -124,7 +124,7 @@ fn a_node_whose_registered_host_name_leads_to_its_new_address_needs_no_confirmat
     let new_peer = format!("127.0.0.1:{port}");
     (0..2).for_each(|node| cluster.start_node(node));
     let start_at = |peer: &str| {
-        let mut command = cluster.serve_command(&cluster.store_path(2), &client, peer);
+        let mut command = cluster.build_serve_command(&cluster.store_path(2), &client, peer);
         command.args(["--join", cluster.peer_address(0), "--announce-address", "localhost:1"]);
         let process = cluster.start_command(2, &mut command);
         cluster.await_status(0, "the node is not found at its address", |status| {

@@ -9,7 +9,7 @@ use std::process::Stdio;
 
 use aryavarth::{KvStore, WriteBatch};
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts, eventually};
+use aryavarth_testkit::{Connection, Reply, TestCluster, TimeoutPreset, eventually};
 
 use crate::load::LoadGenerator;
 
@@ -107,7 +107,7 @@ fn make_leader(cluster: &TestCluster, node: usize) {
 #[test]
 fn a_read_of_a_corrupt_record_starts_its_repair() {
     let cluster = TestCluster::new_unstarted(3, 4)
-        .with_timeouts(Timeouts::Medium)
+        .with_timeouts(TimeoutPreset::Medium)
         .with_args(&["--scrub-period", "0s"])
         .start_all();
     write(&cluster);
@@ -144,7 +144,7 @@ fn a_read_of_a_corrupt_record_starts_its_repair() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn an_unrecoverable_key_stops_the_node_and_it_is_replaced_on_restart() {
     let mut cluster = TestCluster::new_unstarted(3, 4)
-        .with_timeouts(Timeouts::Short)
+        .with_timeouts(TimeoutPreset::Short)
         .with_args(&["--scrub-period", "0s"])
         .start_all();
     write(&cluster);
@@ -164,8 +164,11 @@ fn an_unrecoverable_key_stops_the_node_and_it_is_replaced_on_restart() {
     assert!(cluster.count_in_log(2, "cannot be repaired in place") > 0, "{}", cluster.log(2));
     // With `on-damage = "stop"`, the node keeps its identity and its store instead of being
     // replaced.
-    let mut command =
-        cluster.serve_command(&cluster.store_path(2), cluster.address(2), cluster.peer_address(2));
+    let mut command = cluster.build_serve_command(
+        &cluster.store_path(2),
+        cluster.address(2),
+        cluster.peer_address(2),
+    );
     let stopped = cluster.start_command(2, command.args(["--on-damage", "stop"]));
     stopped.allow_exit();
     let mut opens = false;
@@ -206,7 +209,7 @@ fn the_only_replica_is_not_removed() {
         flip_bit(&cluster, 0, &value(20));
         let client = cluster.address(0).to_owned();
         let peer = cluster.peer_address(0).to_owned();
-        let mut command = cluster.serve_command(&cluster.store_path(0), &client, &peer);
+        let mut command = cluster.build_serve_command(&cluster.store_path(0), &client, &peer);
         let output = command.stderr(Stdio::piped()).output().unwrap();
         let said = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), CORRUPT, "{said}");
@@ -237,7 +240,7 @@ fn corrupt_a_field_on_each_node(cluster: &TestCluster) {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_backup_waits_for_the_repair_of_a_corrupt_element() {
     let cluster = TestCluster::new_unstarted(3, 1)
-        .with_timeouts(Timeouts::Medium)
+        .with_timeouts(TimeoutPreset::Medium)
         .with_args(&["--scrub-period", "0s"])
         .start_all();
     corrupt_a_field_on_each_node(&cluster);
@@ -252,7 +255,7 @@ fn a_backup_waits_for_the_repair_of_a_corrupt_element() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn corrupt_elements_on_all_nodes_and_a_forged_value_are_repaired_in_place() {
     let mut cluster = TestCluster::new_unstarted(3, 1)
-        .with_timeouts(Timeouts::Medium)
+        .with_timeouts(TimeoutPreset::Medium)
         .with_args(&["--scrub-period", "1s"])
         .start_all();
     corrupt_a_field_on_each_node(&cluster);

@@ -5,7 +5,7 @@ use std::io::{Read, Write};
 use std::process::Stdio;
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Process, TestCluster, Timeouts, eventually, send_signal};
+use aryavarth_testkit::{Process, TestCluster, TimeoutPreset, eventually, send_signal};
 
 use crate::cluster_wide::run_on_node;
 use crate::replicated::{
@@ -48,7 +48,7 @@ fn reply(cluster: &TestCluster, line: &str) -> String {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_replicated_server_follows_across_a_failover_of_its_own() {
     let source = Source::start();
-    let mut cluster = start_with(Timeouts::Short);
+    let mut cluster = start_with(TimeoutPreset::Short);
     let [leader, follower, _] = leader_and_followers(&cluster);
     source.ask("RPUSH list a");
     assert_replies(&mut connect(&cluster, leader), &[("SET old 1", "OK")]);
@@ -97,7 +97,7 @@ fn a_migration_survives_a_leader_change_on_the_target() {
 fn a_sharded_cluster_follows_while_a_node_joins() {
     let source = Source::start();
     let mut cluster =
-        TestCluster::new_unstarted(3, None).with_timeouts(Timeouts::Short).start_all();
+        TestCluster::new_unstarted(3, None).with_timeouts(TimeoutPreset::Short).start_all();
     let mut writer = connect(&source.site, 0);
     let pairs: String = (0..3000).map(|key| format!(" key:{key} {key}")).collect();
     let fields: String = (0..2000).map(|field| format!(" field:{field} {field}")).collect();
@@ -136,7 +136,7 @@ fn a_sharded_cluster_follows_while_a_node_joins() {
 
 #[test]
 fn the_data_stays_until_a_snapshot_is_complete() {
-    let mut cluster = start_with(Timeouts::Medium);
+    let mut cluster = start_with(TimeoutPreset::Medium);
     let [leader, follower, _] = leader_and_followers(&cluster);
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let replica_of = format!("REPLICAOF 127.0.0.1 {}", listener.local_addr().unwrap().port());

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use aryavarth_testkit::cluster::Client;
 use aryavarth_testkit::{
-    Connection, Reply, TIMEOUT, TestCluster, Timeouts, eventually, send_signal, wait_for_value,
+    Connection, Reply, TIMEOUT, TestCluster, TimeoutPreset, eventually, send_signal, wait_for_value,
 };
 use tempfile::NamedTempFile;
 
@@ -18,7 +18,7 @@ const BOUND: Duration = Duration::from_secs(20);
 #[test]
 #[ignore = "needs root"]
 fn the_cluster_survives_a_full_disk_and_the_node_recovers_when_space_is_freed() {
-    let cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Shipped);
+    let cluster = TestCluster::new_unstarted(3, 4).with_timeouts(TimeoutPreset::Shipped);
     let disk = SmallDisk::mount(&cluster.store_path(1), 192);
     let cluster = cluster.start_all();
     let load = LoadGenerator::start(&cluster);
@@ -83,7 +83,7 @@ fn ask_leader(
 #[test]
 #[ignore = "needs root"]
 fn disks_that_are_full_at_the_same_time_are_emptied_by_deletes() {
-    let cluster = TestCluster::new_unstarted(3, 2).with_timeouts(Timeouts::Shipped);
+    let cluster = TestCluster::new_unstarted(3, 2).with_timeouts(TimeoutPreset::Shipped);
     let disks: Vec<_> =
         (0..3).map(|node| SmallDisk::mount(&cluster.store_path(node), 48)).collect();
     let cluster = cluster.start_all();
@@ -190,7 +190,8 @@ impl Drop for SyscallDelay {
 #[test]
 #[ignore = "needs root"]
 fn the_cluster_keeps_serving_when_a_disk_is_slow() {
-    let cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Shipped).start_all();
+    let cluster =
+        TestCluster::new_unstarted(3, 4).with_timeouts(TimeoutPreset::Shipped).start_all();
     let load = LoadGenerator::start(&cluster);
     load.wait_for_writes_to_all_keys(BOUND);
     // First slow down a node that is a follower for most shards, and then the node that leads the

@@ -1,7 +1,7 @@
 //! Tests adding, moving and removing nodes, and the rejection of unsafe membership changes.
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Connection, Log, Process, Reply, TestCluster, Timeouts, eventually};
+use aryavarth_testkit::{Connection, Log, Process, Reply, TestCluster, TimeoutPreset, eventually};
 
 use crate::load::LoadGenerator;
 
@@ -26,7 +26,7 @@ fn read_all(cluster: &TestCluster, count: u64) {
 #[ignore = "long; `.ci/run full` runs it"]
 fn shards_are_split_during_writes() {
     let mut cluster =
-        TestCluster::new_unstarted(3, None).with_timeouts(Timeouts::Shipped).start_all();
+        TestCluster::new_unstarted(3, None).with_timeouts(TimeoutPreset::Shipped).start_all();
     let load = LoadGenerator::start(&cluster);
     cluster.await_shards(3);
     load.await_replies(200);
@@ -44,7 +44,8 @@ fn shards_are_split_during_writes() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn nodes_that_all_restart_at_new_addresses_reconnect_through_one_seed_node() {
-    let mut cluster = TestCluster::new_unstarted(5, 5).with_timeouts(Timeouts::Short).start_all();
+    let mut cluster =
+        TestCluster::new_unstarted(5, 5).with_timeouts(TimeoutPreset::Short).start_all();
     let (code, said) = cluster.run_cluster_command(0, &["replication-factor", "5"]);
     assert_eq!(code, Some(0), "{said}");
     cluster.await_healthy();
@@ -66,12 +67,13 @@ fn nodes_that_all_restart_at_new_addresses_reconnect_through_one_seed_node() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_restarts_at_another_address_once_that_is_confirmed() {
-    let mut cluster = TestCluster::new_unstarted(3, 1).with_timeouts(Timeouts::Short).start_all();
+    let mut cluster =
+        TestCluster::new_unstarted(3, 1).with_timeouts(TimeoutPreset::Short).start_all();
     let id = cluster.node_id(1).to_string();
     cluster.kill(1);
     write_some(&cluster, 0, 10);
     let elsewhere = TestCluster::new_unstarted(1, 1);
-    let mut serve = cluster.serve_command(
+    let mut serve = cluster.build_serve_command(
         &cluster.store_path(1),
         elsewhere.address(0),
         elsewhere.peer_address(0),
@@ -102,7 +104,8 @@ fn replicas(status: &serde_json::Value, id: u64) -> (Vec<usize>, u64) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_that_is_needed_for_the_copies_leaves_only_by_force() {
-    let mut cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Short).start_all();
+    let mut cluster =
+        TestCluster::new_unstarted(3, 4).with_timeouts(TimeoutPreset::Short).start_all();
     write_some(&cluster, 0, 100);
     let id = cluster.node_id(2);
     let named = id.to_string();
@@ -160,7 +163,8 @@ fn operate(cluster: &TestCluster, words: &[&str]) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_that_is_lost_during_a_drain_costs_no_other_copy() {
-    let mut cluster = TestCluster::new_unstarted(4, 12).with_timeouts(Timeouts::Short).start_all();
+    let mut cluster =
+        TestCluster::new_unstarted(4, 12).with_timeouts(TimeoutPreset::Short).start_all();
     write_some(&cluster, 0, 100);
     let lost = cluster.node_id(2);
     let drained = cluster.node_id(3);
@@ -184,7 +188,7 @@ fn a_node_that_is_lost_during_a_drain_costs_no_other_copy() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_rebuild_does_not_wait_for_a_dead_spare_node() {
     let mut cluster = TestCluster::new_unstarted(3, None)
-        .with_timeouts(Timeouts::Short)
+        .with_timeouts(TimeoutPreset::Short)
         .with_args(&["--replicated"])
         .start_all();
     write_some(&cluster, 0, 100);
@@ -204,7 +208,8 @@ fn a_rebuild_does_not_wait_for_a_dead_spare_node() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_request_forwarded_to_a_dead_node_has_no_effect() {
-    let mut cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Short).start_all();
+    let mut cluster =
+        TestCluster::new_unstarted(3, 4).with_timeouts(TimeoutPreset::Short).start_all();
     cluster.await_balanced_leaders();
     let mut one = Connection::open(cluster.address(0)).unwrap();
     let ok = Reply::Simple("OK".to_owned());
@@ -229,7 +234,8 @@ fn a_request_forwarded_to_a_dead_node_has_no_effect() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_forwarded_script_that_ends_with_its_node_runs_at_the_next_leader() {
-    let mut cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Short).start_all();
+    let mut cluster =
+        TestCluster::new_unstarted(3, 4).with_timeouts(TimeoutPreset::Short).start_all();
     cluster.await_balanced_leaders();
     let mut other = Connection::open(cluster.address(1)).unwrap();
     let mut keys = (0..).map(|number| format!("key:{number}"));

@@ -11,7 +11,7 @@ use std::thread::{JoinHandle, sleep};
 use std::time::Duration;
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts, eventually};
+use aryavarth_testkit::{Connection, Reply, TestCluster, TimeoutPreset, eventually};
 
 use crate::replicated::{
     self, assert_replies, connect, leader_and_followers, reply_text, run_command,
@@ -153,7 +153,7 @@ fn restart_all(mut cluster: TestCluster) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn rolling_restarts_of_a_replicated_server_leave_no_outcome_unknown() {
-    restart_all(replicated::start_with(Timeouts::Short));
+    restart_all(replicated::start_with(TimeoutPreset::Short));
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn rolling_restarts_of_a_replicated_server_leave_no_outcome_unknown() {
 fn rolling_restarts_of_forwarding_nodes_leave_no_outcome_unknown() {
     restart_all(
         TestCluster::new_unstarted(3, 2)
-            .with_timeouts(Timeouts::Short)
+            .with_timeouts(TimeoutPreset::Short)
             .with_args(FORWARDING)
             .start_all(),
     );

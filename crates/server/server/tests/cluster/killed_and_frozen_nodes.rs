@@ -2,14 +2,15 @@
 
 use std::time::{Duration, Instant};
 
-use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts};
+use aryavarth_testkit::{Connection, Reply, TestCluster, TimeoutPreset};
 
 use crate::load::LoadGenerator;
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn nodes_that_are_killed_one_after_the_other_lose_nothing() {
-    let mut cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Shipped).start_all();
+    let mut cluster =
+        TestCluster::new_unstarted(3, 4).with_timeouts(TimeoutPreset::Shipped).start_all();
     let load = LoadGenerator::start(&cluster);
     for _ in 0..2 {
         load.await_replies(200);
@@ -25,7 +26,8 @@ fn nodes_that_are_killed_one_after_the_other_lose_nothing() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_frozen_node_serves_no_stale_reads_when_it_resumes() {
-    let cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Shipped).start_all();
+    let cluster =
+        TestCluster::new_unstarted(3, 4).with_timeouts(TimeoutPreset::Shipped).start_all();
     let load = LoadGenerator::start(&cluster);
     for pause in [700, 2500] {
         load.await_replies(200);
@@ -41,7 +43,7 @@ fn a_frozen_node_serves_no_stale_reads_when_it_resumes() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_read_that_is_forwarded_to_a_frozen_leader_is_answered_by_the_next_one() {
-    let plan = TestCluster::new_unstarted(3, 6).with_timeouts(Timeouts::Shipped);
+    let plan = TestCluster::new_unstarted(3, 6).with_timeouts(TimeoutPreset::Shipped);
     let cluster = plan.with_args(&["--routing", "forward"]).start_all();
     cluster.await_balanced_leaders();
     let mut client = Connection::open(cluster.address(0)).unwrap();
@@ -56,7 +58,8 @@ fn a_read_that_is_forwarded_to_a_frozen_leader_is_answered_by_the_next_one() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn all_nodes_killed_at_once_keep_what_they_acknowledged() {
-    let mut cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Shipped).start_all();
+    let mut cluster =
+        TestCluster::new_unstarted(3, 4).with_timeouts(TimeoutPreset::Shipped).start_all();
     let load = LoadGenerator::start(&cluster);
     load.await_replies(500);
     (0..3).for_each(|node| cluster.kill(node));
@@ -111,7 +114,8 @@ fn a_leader_that_stops_redirects_writers_before_it_closes_their_connections() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_rolling_restart_shows_no_error_but_closed_connections() {
-    let mut cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Shipped).start_all();
+    let mut cluster =
+        TestCluster::new_unstarted(3, 4).with_timeouts(TimeoutPreset::Shipped).start_all();
     let load = LoadGenerator::start(&cluster);
     for node in 0..3 {
         load.await_replies(200);

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts, eventually};
+use aryavarth_testkit::{Connection, Reply, TestCluster, TimeoutPreset, eventually};
 
 use crate::replicated::{assert_replies, run_command};
 
@@ -62,7 +62,8 @@ fn overtake(cluster: &TestCluster, line: &str, target: &str) -> Reply {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn large_commands_cause_no_elections() {
-    let cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Shipped).start_all();
+    let cluster =
+        TestCluster::new_unstarted(3, 4).with_timeouts(TimeoutPreset::Shipped).start_all();
     cluster.await_balanced_leaders();
     pin_leaders(&cluster);
     let mut client = leader_of(&cluster, "other{s}");

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use aryavarth_testkit::cluster::{LinkCondition, Network};
-use aryavarth_testkit::{Connection, TestCluster, Timeouts, eventually};
+use aryavarth_testkit::{Connection, TestCluster, TimeoutPreset, eventually};
 
 use crate::replicated::{connect, leader_and_followers, reply_text, run_command};
 
@@ -14,7 +14,7 @@ const REPLICATED: &[&str] = &["--replicated", "--admin-address", "127.0.0.1:9121
 
 fn start_on(network: Network) -> TestCluster {
     TestCluster::new_unstarted(3, None)
-        .with_timeouts(Timeouts::Shipped)
+        .with_timeouts(TimeoutPreset::Shipped)
         .with_args(REPLICATED)
         .with_network(network)
         .start_all()

@@ -1,6 +1,6 @@
 //! Tests a replicated server used as a cache, on nodes with little memory or small volumes.
 
-use aryavarth_testkit::{TestCluster, Timeouts, eventually};
+use aryavarth_testkit::{TestCluster, TimeoutPreset, eventually};
 
 use crate::replicated::{connect, leader_and_followers};
 use crate::small_disk::SmallDisk;
@@ -17,7 +17,7 @@ fn the_index_of_each_node_stays_within_its_limit() {
         "allkeys-lru",
     ];
     let cluster = TestCluster::new_unstarted(3, None)
-        .with_timeouts(Timeouts::Long)
+        .with_timeouts(TimeoutPreset::Long)
         .with_args(settings)
         .start_all();
     let mut client = connect(&cluster, leader_and_followers(&cluster)[1]);
@@ -40,7 +40,7 @@ fn the_index_of_each_node_stays_within_its_limit() {
 fn a_replicated_cache_refuses_no_write_on_small_volumes() {
     let settings = &["--replicated", "--maxmemory", "100mb", "--maxmemory-policy", "allkeys-lru"];
     let cluster =
-        TestCluster::new_unstarted(3, None).with_timeouts(Timeouts::Long).with_args(settings);
+        TestCluster::new_unstarted(3, None).with_timeouts(TimeoutPreset::Long).with_args(settings);
     let disks = [0, 1, 2].map(|node| SmallDisk::mount(&cluster.store_path(node), 128));
     let cluster = cluster.start_all();
     let mut client = connect(&cluster, leader_and_followers(&cluster)[0]);

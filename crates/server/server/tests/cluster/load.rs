@@ -8,7 +8,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::linearizability::{Answer, Call, Request, check};
+use aryavarth_testkit::linearizability::{Call, ObservedReply, Request, check};
 use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster};
 use parking_lot::Mutex;
 
@@ -55,7 +55,7 @@ impl Stopwatch {
     /// Returns the time waited so far. Call this frequently, because at most 200 ms of the time
     /// between two calls is counted.
     fn so_far(&mut self) -> Duration {
-        aryavarth_testkit::check_processes();
+        aryavarth_testkit::assert_no_process_failed();
         self.sum += self.last.elapsed().min(Duration::from_millis(200));
         self.last = Instant::now();
         self.sum
@@ -260,15 +260,15 @@ impl Worker {
     }
 }
 
-fn answer(request: Request, reply: &Reply) -> Answer {
+fn answer(request: Request, reply: &Reply) -> ObservedReply {
     match (request, reply) {
-        (Request::Read, Reply::Null) => Answer::Value(None),
-        (Request::Read, Reply::Bulk(_)) => Answer::Value(Some(reply.as_u64().unwrap())),
-        (Request::Add(_), Reply::Integer(_)) => Answer::Sum(reply.as_u64().unwrap()),
-        (Request::Remove, Reply::Integer(count)) => Answer::Removed(*count == 1),
-        (Request::Set(_), Reply::Simple(_)) => Answer::Done,
-        (Request::Claim(_), Reply::Simple(_)) => Answer::Claimed(true),
-        (Request::Claim(_), Reply::Null) => Answer::Claimed(false),
+        (Request::Read, Reply::Null) => ObservedReply::Value(None),
+        (Request::Read, Reply::Bulk(_)) => ObservedReply::Value(Some(reply.as_u64().unwrap())),
+        (Request::Add(_), Reply::Integer(_)) => ObservedReply::Sum(reply.as_u64().unwrap()),
+        (Request::Remove, Reply::Integer(count)) => ObservedReply::Removed(*count == 1),
+        (Request::Set(_), Reply::Simple(_)) => ObservedReply::Done,
+        (Request::Claim(_), Reply::Simple(_)) => ObservedReply::Claimed(true),
+        (Request::Claim(_), Reply::Null) => ObservedReply::Claimed(false),
         (_, other) => panic!("{request:?}: {other:?}"),
     }
 }

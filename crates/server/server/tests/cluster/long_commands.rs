@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Reply, TestCluster, Timeouts, eventually};
+use aryavarth_testkit::{Reply, TestCluster, TimeoutPreset, eventually};
 
 /// The keys of the test lists. They hash to different quarters of the slot range, so that shard
 /// splits move some of them.
@@ -73,7 +73,7 @@ impl Work {
 #[ignore = "long; `.ci/run full` runs it"]
 fn no_write_is_lost_beside_long_commands_while_shards_are_split_and_nodes_die() {
     let mut cluster =
-        TestCluster::new_unstarted(3, None).with_timeouts(Timeouts::Short).start_all();
+        TestCluster::new_unstarted(3, None).with_timeouts(TimeoutPreset::Short).start_all();
     let work = Arc::new(Work::default());
     let mut threads = Vec::new();
     let items: Vec<String> = (0..LENGTH).map(|item| item.to_string()).collect();

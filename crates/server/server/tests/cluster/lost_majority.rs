@@ -1,6 +1,6 @@
 //! Tests `aryavarth cluster recover` after two of three nodes are lost.
 
-use aryavarth_testkit::{TestCluster, Timeouts, eventually};
+use aryavarth_testkit::{TestCluster, TimeoutPreset, eventually};
 
 use crate::replicated::{self, connect, run_command};
 
@@ -56,7 +56,7 @@ fn recover(mut cluster: TestCluster, meanwhile: impl FnOnce(&mut TestCluster)) {
 #[test]
 fn a_sharded_cluster_continues_from_its_last_node() {
     let cluster = TestCluster::new_unstarted(3, None)
-        .with_timeouts(Timeouts::Short)
+        .with_timeouts(TimeoutPreset::Short)
         .with_args(&["--routing", "forward"])
         .start_all();
     // Wait for the initial splits first, because shards are not split while a node is down.
@@ -67,7 +67,7 @@ fn a_sharded_cluster_continues_from_its_last_node() {
 
 #[test]
 fn a_replicated_server_continues_from_a_node_that_was_restarted() {
-    recover(replicated::start_with(Timeouts::Short), |cluster| {
+    recover(replicated::start_with(TimeoutPreset::Short), |cluster| {
         cluster.kill(0);
         cluster.start_node(0);
     });
@@ -76,7 +76,7 @@ fn a_replicated_server_continues_from_a_node_that_was_restarted() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_removed_node_is_recovered_and_ends_the_nodes_that_have_forgotten_it() {
-    let mut cluster = replicated::start_with(Timeouts::Short);
+    let mut cluster = replicated::start_with(TimeoutPreset::Short);
     // With node 1 down, every write must reach node 2 to commit.
     cluster.kill(1);
     await_replies(&cluster, 0, |key| format!("SET {key} old"), "OK");

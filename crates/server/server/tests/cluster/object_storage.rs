@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use aryavarth_backup::Timestamp;
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Connection, TestCluster, Timeouts, eventually};
+use aryavarth_testkit::{Connection, TestCluster, TimeoutPreset, eventually};
 use tempfile::TempDir;
 
 use crate::replicated::{assert_replies, connect, leader_and_followers, reply_text, run_command};
@@ -447,7 +447,7 @@ fn assert_restored(bucket: &Bucket, moments: &[(String, Vec<String>)]) {
 fn the_next_leader_continues_the_backup() {
     let bucket = Bucket::new();
     let mut cluster = TestCluster::new_unstarted(3, None)
-        .with_timeouts(Timeouts::Short)
+        .with_timeouts(TimeoutPreset::Short)
         .with_args(bucket.settings(&["--replicated"]))
         .start_all();
     let mut moments = vec![record_restore_point(&cluster, &bucket)];
@@ -468,7 +468,7 @@ fn the_next_leader_continues_the_backup() {
 fn all_shards_are_restored_to_the_same_timestamp_across_splits() {
     let bucket = Bucket::new();
     let mut cluster = TestCluster::new_unstarted(3, None)
-        .with_timeouts(Timeouts::Short)
+        .with_timeouts(TimeoutPreset::Short)
         .with_args(bucket.settings(&["--backup-every", "3s"]))
         .start_all();
     let shards =

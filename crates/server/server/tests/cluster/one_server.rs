@@ -4,7 +4,9 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use aryavarth_testkit::{Connection, TestCluster, Timeouts, eventually, free_port, wait_for_value};
+use aryavarth_testkit::{
+    Connection, TestCluster, TimeoutPreset, eventually, free_port, wait_for_value,
+};
 use serde_json::Value;
 
 use crate::replicated::{connect, leader_and_followers, run_command};
@@ -31,7 +33,7 @@ fn host_of(cluster: &TestCluster) -> String {
 impl Operator {
     fn start() -> Operator {
         let mut cluster = TestCluster::new_unstarted(3, None)
-            .with_timeouts(Timeouts::Short)
+            .with_timeouts(TimeoutPreset::Short)
             .with_args(&["--replicated"]);
         let host = host_of(&cluster);
         let admin_addresses =

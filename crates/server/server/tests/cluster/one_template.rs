@@ -4,11 +4,13 @@
 use std::process::{Command, Stdio};
 use std::sync::Barrier;
 
-use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts, eventually, wait_for_value};
+use aryavarth_testkit::{
+    Connection, Reply, TestCluster, TimeoutPreset, eventually, wait_for_value,
+};
 
 /// Configures, but does not start, three nodes that list each other in their `join` setting.
 fn template() -> TestCluster {
-    let mut cluster = TestCluster::new_unstarted(3, None).with_timeouts(Timeouts::Medium);
+    let mut cluster = TestCluster::new_unstarted(3, None).with_timeouts(TimeoutPreset::Medium);
     let peers: Vec<&str> = (0..3).map(|node| cluster.peer_address(node)).collect();
     cluster.set_join_address(Some(peers.join(",")));
     cluster

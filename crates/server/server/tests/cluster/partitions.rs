@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use aryavarth_testkit::cluster::Network;
-use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts};
+use aryavarth_testkit::{Connection, Reply, TestCluster, TimeoutPreset};
 
 use crate::load::LoadGenerator;
 
@@ -37,7 +37,7 @@ fn assert_silent(cluster: &TestCluster, node: usize) {
 fn a_partitioned_leader_stops_serving_and_the_majority_continues() {
     let network = Network::new(3);
     let cluster = TestCluster::new_unstarted(3, 4)
-        .with_timeouts(Timeouts::Shipped)
+        .with_timeouts(TimeoutPreset::Shipped)
         .with_network(network)
         .start_all();
     let load = LoadGenerator::start(&cluster);
@@ -65,7 +65,7 @@ fn a_partitioned_leader_stops_serving_and_the_majority_continues() {
 fn the_cluster_survives_a_one_way_partition_of_the_leader() {
     let network = Network::new(3);
     let cluster = TestCluster::new_unstarted(3, 4)
-        .with_timeouts(Timeouts::Shipped)
+        .with_timeouts(TimeoutPreset::Shipped)
         .with_network(network)
         .start_all();
     let load = LoadGenerator::start(&cluster);
@@ -91,7 +91,7 @@ fn the_cluster_survives_a_one_way_partition_of_the_leader() {
 fn a_node_leads_if_a_majority_receives_its_messages() {
     let network = Network::new(5);
     let cluster = TestCluster::new_unstarted(5, 2)
-        .with_timeouts(Timeouts::Shipped)
+        .with_timeouts(TimeoutPreset::Shipped)
         .with_network(network)
         .start_all();
     let reply = Connection::open(cluster.address(0)).unwrap().query(&[

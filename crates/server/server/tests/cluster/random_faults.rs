@@ -12,7 +12,7 @@
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use aryavarth_testkit::cluster::{LinkCondition, Network};
-use aryavarth_testkit::{TestCluster, Timeouts};
+use aryavarth_testkit::{TestCluster, TimeoutPreset};
 use fastrand::Rng;
 
 use crate::full_and_slow_disks::SyscallDelay;
@@ -93,7 +93,7 @@ impl Victim {
     fn new(nodes: usize) -> Victim {
         let network = Network::with_proxies(nodes);
         let cluster = TestCluster::new_unstarted(nodes, 4)
-            .with_timeouts(Timeouts::Shipped)
+            .with_timeouts(TimeoutPreset::Shipped)
             .with_network(network);
         let disk = SmallDisk::mount(&cluster.store_path(nodes - 1), 192);
         Victim { cluster: cluster.start_all(), disk, slow: None, nodes }

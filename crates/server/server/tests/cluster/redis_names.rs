@@ -4,7 +4,7 @@
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-use aryavarth_testkit::{Connection, Log, Process, Timeouts, free_port, is_port_free};
+use aryavarth_testkit::{Connection, Log, Process, TimeoutPreset, free_port, is_port_free};
 
 /// A loopback address that no other test uses.
 const HOST: &str = "127.0.70.1";
@@ -25,7 +25,7 @@ fn redis_cli_creates_a_cluster_of_redis_servers() {
     for (directory, port) in directories.iter().zip(ports) {
         let mut server = Command::new(env!("CARGO_BIN_EXE_aryavarth-server"));
         server.arg0("redis-server");
-        server.env("ARYAVARTH_CLUSTER_TIMEOUT", format!("{}s", Timeouts::Medium as u8));
+        server.env("ARYAVARTH_CLUSTER_TIMEOUT", format!("{}s", TimeoutPreset::Medium as u8));
         server.args(["--cluster-enabled", "yes", "--bind", HOST, "--port", &port.to_string()]);
         let log = Log(logs.path().join(port.to_string()));
         let mut node = Process::spawn(server.arg("--dir").arg(directory.path()), &log).unwrap();

@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use aryavarth_testkit::cluster::{Client, Outcome};
 use aryavarth_testkit::{
-    Connection, TestCluster, Timeouts, eventually, sample_in_round, send_signal,
+    Connection, TestCluster, TimeoutPreset, eventually, sample_in_round, send_signal,
 };
 
 use crate::replicated::{self, assert_replies, connect, leader_and_followers, reply_text};
@@ -100,7 +100,7 @@ fn survives(mut cluster: TestCluster, loader: impl Fn(&TestCluster) -> usize, ph
 #[test]
 fn a_replicated_server_loses_its_leader() {
     survives(
-        replicated::start_with(Timeouts::Medium),
+        replicated::start_with(TimeoutPreset::Medium),
         |cluster| leader_and_followers(cluster)[0],
         &["removing", "moving"],
     );
@@ -112,7 +112,7 @@ fn a_sharded_cluster_loses_a_node() {
     let phases = ["removing", "moving", "removing", "moving", "removing", "moving"];
     let next = std::cell::Cell::new(0);
     survives(
-        TestCluster::new_unstarted(3, None).with_timeouts(Timeouts::Short).start_all(),
+        TestCluster::new_unstarted(3, None).with_timeouts(TimeoutPreset::Short).start_all(),
         |_| next.replace(next.get() + 1) % 3,
         &phases,
     );

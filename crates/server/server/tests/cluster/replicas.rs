@@ -1,7 +1,7 @@
 //! Tests an external replica that follows a replicated server using `PSYNC`. A standalone server
 //! stands in for the Redis replica.
 
-use aryavarth_testkit::{Connection, Process, TestCluster, Timeouts, eventually};
+use aryavarth_testkit::{Connection, Process, TestCluster, TimeoutPreset, eventually};
 
 use crate::replicated::{
     assert_replies, connect, leader_and_followers, reply_text, run_command, start,
@@ -105,7 +105,7 @@ fn a_replica_gets_the_writes_of_every_leader() {
 #[test]
 fn a_replica_resumes_from_the_change_stream_of_each_leader() {
     let mut cluster = TestCluster::new_unstarted(3, None)
-        .with_timeouts(Timeouts::Medium)
+        .with_timeouts(TimeoutPreset::Medium)
         .with_args(&["--replicated", "--changes-keep", "1h"])
         .start_all();
     let [leader, next, last] = leader_and_followers(&cluster);

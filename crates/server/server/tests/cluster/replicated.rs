@@ -4,17 +4,17 @@ use std::collections::BTreeSet;
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
 
-use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster, Timeouts, eventually};
+use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster, TimeoutPreset, eventually};
 
 use crate::load::LoadGenerator;
 
 const REPLICATED: &[&str] = &["--replicated"];
 
 pub fn start() -> TestCluster {
-    start_with(Timeouts::Long)
+    start_with(TimeoutPreset::Long)
 }
 
-pub fn start_with(timeouts: Timeouts) -> TestCluster {
+pub fn start_with(timeouts: TimeoutPreset) -> TestCluster {
     TestCluster::new_unstarted(3, None).with_timeouts(timeouts).with_args(REPLICATED).start_all()
 }
 
@@ -266,7 +266,7 @@ fn after_shutdown_has_returned_another_node_leads() {
 
 #[test]
 fn no_write_is_lost_when_the_leader_is_killed_or_paused() {
-    let mut cluster = start_with(Timeouts::Medium);
+    let mut cluster = start_with(TimeoutPreset::Medium);
     let load = LoadGenerator::start(&cluster);
     load.await_replies(200);
     let [leader, ..] = leader_and_followers(&cluster);

@@ -1,7 +1,7 @@
 //! Tests that all nodes of a replicated server share one set of users and settings, managed with
 //! the ordinary `ACL` and `CONFIG SET` commands.
 
-use aryavarth_testkit::{Connection, TestCluster, Timeouts, eventually};
+use aryavarth_testkit::{Connection, TestCluster, TimeoutPreset, eventually};
 
 use crate::cluster_wide::{
     WRONG_PASSWORD_REPLY, change_cluster_config, run_on_node, start, start_node_and_connect,
@@ -34,7 +34,7 @@ fn transaction(connection: &mut Connection, lines: &[&str]) -> String {
 
 #[test]
 fn a_new_password_and_a_deletion_hold_at_each_node_and_after_a_failover() {
-    let (mut cluster, _directory) = start(&["--replicated"], None, Timeouts::Medium);
+    let (mut cluster, _directory) = start(&["--replicated"], None, TimeoutPreset::Medium);
     let [leader, follower, other] = leader_and_followers(&cluster);
     let steps = [
         ("CONFIG SET requirepass old", "OK"),
@@ -82,7 +82,7 @@ fn shared_settings_change_atomically_and_node_settings_stay_local() {
     let directory = tempfile::tempdir().unwrap();
     let file = |node: usize| directory.path().join(format!("{node}.toml"));
     let mut cluster = TestCluster::new_unstarted(3, None)
-        .with_timeouts(Timeouts::Medium)
+        .with_timeouts(TimeoutPreset::Medium)
         .with_args(&["--replicated"]);
     for node in 0..3 {
         std::fs::write(file(node), "timeout = 100\n").unwrap();
@@ -156,7 +156,7 @@ fn change_in_transactions(cluster: &TestCluster, node: usize) {
 
 #[test]
 fn files_of_users_are_loaded_and_saved_for_all_nodes_and_end_a_lockout() {
-    let (mut cluster, directory) = start(&["--replicated"], None, Timeouts::Medium);
+    let (mut cluster, directory) = start(&["--replicated"], None, TimeoutPreset::Medium);
     let file = |node: usize| directory.path().join(format!("{node}.acl"));
     let read = |node| std::fs::read_to_string(file(node)).unwrap();
     let [leader, follower, absent] = leader_and_followers(&cluster);
@@ -189,7 +189,7 @@ fn files_of_users_are_loaded_and_saved_for_all_nodes_and_end_a_lockout() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn deleted_users_take_no_room_and_stay_deleted() {
-    let (mut cluster, _directory) = start(&["--replicated"], None, Timeouts::Short);
+    let (mut cluster, _directory) = start(&["--replicated"], None, TimeoutPreset::Short);
     let [leader, follower, _] = leader_and_followers(&cluster);
     let names: String = (0..3000).map(|number| format!(" temporary-{number}")).collect();
     let mut bob = connect_without_proxying(&cluster, follower, "bob old");
@@ -206,7 +206,7 @@ fn deleted_users_take_no_room_and_stay_deleted() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_new_node_gets_the_users_and_closes_earlier_connections() {
     let mut cluster = TestCluster::new_unstarted(2, None)
-        .with_timeouts(Timeouts::Short)
+        .with_timeouts(TimeoutPreset::Short)
         .with_args(&["--replicated"]);
     cluster.start_node(0);
     cluster.await_healthy();
@@ -228,7 +228,7 @@ fn a_new_node_gets_the_users_and_closes_earlier_connections() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn no_change_is_lost_when_many_clients_create_users() {
-    let (cluster, _directory) = start(&["--replicated"], None, Timeouts::Long);
+    let (cluster, _directory) = start(&["--replicated"], None, TimeoutPreset::Long);
     std::thread::scope(|scope| {
         for client in 0..8 {
             let mut connection = connect(&cluster, client % 3);

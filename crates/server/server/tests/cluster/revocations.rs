@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use aryavarth_testkit::cluster::Network;
-use aryavarth_testkit::{TIMEOUT, TestCluster, Timeouts, eventually, free_port};
+use aryavarth_testkit::{TIMEOUT, TestCluster, TimeoutPreset, eventually, free_port};
 
 use crate::cluster_wide::{WRONG_PASSWORD_REPLY, change_cluster_config, run_on_node};
 use crate::replicated::{assert_replies, connect, leader_and_followers, run_command};
@@ -151,7 +151,7 @@ fn a_revocation_overtakes_and_cancels_the_long_commands_of_its_user() {
 #[ignore = "needs root"]
 fn a_node_that_is_cut_off_keeps_its_users_but_lets_them_change_nothing() {
     let cluster = TestCluster::new_unstarted(3, None)
-        .with_timeouts(Timeouts::Shipped)
+        .with_timeouts(TimeoutPreset::Shipped)
         .with_args(&["--replicated"])
         .with_network(Network::new(3))
         .start_all();

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use aryavarth_testkit::{TestCluster, Timeouts, eventually};
+use aryavarth_testkit::{TestCluster, TimeoutPreset, eventually};
 
 use crate::load::LoadGenerator;
 
@@ -30,7 +30,7 @@ fn roll_back_disk(cluster: &mut TestCluster, node: usize, load: &LoadGenerator) 
     load.await_replies(1000);
     // Wait for the other nodes to learn this node's log position, which it reports twice per
     // `cluster-timeout`.
-    std::thread::sleep(std::time::Duration::from_secs(Timeouts::Short as u64));
+    std::thread::sleep(std::time::Duration::from_secs(TimeoutPreset::Short as u64));
     cluster.kill(node);
     std::fs::remove_dir_all(&store).unwrap();
     std::fs::rename(&image, &store).unwrap();
@@ -39,11 +39,15 @@ fn roll_back_disk(cluster: &mut TestCluster, node: usize, load: &LoadGenerator) 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_rolled_back_node_exits_if_replacement_is_disabled() {
-    let mut cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Short).start_all();
+    let mut cluster =
+        TestCluster::new_unstarted(3, 4).with_timeouts(TimeoutPreset::Short).start_all();
     let load = LoadGenerator::start(&cluster);
     roll_back_disk(&mut cluster, 1, &load);
-    let mut serve =
-        cluster.serve_command(&cluster.store_path(1), cluster.address(1), cluster.peer_address(1));
+    let mut serve = cluster.build_serve_command(
+        &cluster.store_path(1),
+        cluster.address(1),
+        cluster.peer_address(1),
+    );
     serve.args(["--on-damage", "stop"]).stderr(std::process::Stdio::piped());
     let output = serve.output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
@@ -60,7 +64,8 @@ fn a_rolled_back_node_exits_if_replacement_is_disabled() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_with_writes_that_the_cluster_lost_exits_and_stays_readable() {
-    let mut cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Short).start_all();
+    let mut cluster =
+        TestCluster::new_unstarted(3, 4).with_timeouts(TimeoutPreset::Short).start_all();
     let write = |cluster: &TestCluster, name: &str| {
         for number in 0..200 {
             let key = format!("{name}:{number}");

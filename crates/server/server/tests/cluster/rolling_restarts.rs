@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts};
+use aryavarth_testkit::{Connection, Reply, TestCluster, TimeoutPreset};
 
 /// Error codes that redis-py, go-redis and ioredis handle internally, without reporting them to the
 /// application.
@@ -18,7 +18,8 @@ fn is_handled(error: &str) -> bool {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_script_that_a_shutdown_ends_can_be_sent_again() {
-    let mut cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Short).start_all();
+    let mut cluster =
+        TestCluster::new_unstarted(3, 4).with_timeouts(TimeoutPreset::Short).start_all();
     cluster.await_balanced_leaders();
     let leads = |key: &String| {
         let reply = Connection::open(cluster.address(1)).unwrap().query(&["GET", key]).unwrap();
@@ -41,7 +42,8 @@ fn a_script_that_a_shutdown_ends_can_be_sent_again() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn commands_about_all_keys_are_answered_during_rolling_restarts() {
-    let mut cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Short).start_all();
+    let mut cluster =
+        TestCluster::new_unstarted(3, 4).with_timeouts(TimeoutPreset::Short).start_all();
     cluster.await_balanced_leaders();
     let stop = Arc::new(AtomicBool::new(false));
     let clients = cluster.addresses().into_iter().map(|address| {

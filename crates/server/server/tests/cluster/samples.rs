@@ -20,7 +20,7 @@ use std::process::Command;
 
 use aryavarth::KvStore;
 use aryavarth_testkit::cluster::Client;
-use aryavarth_testkit::{Connection, TestCluster, Timeouts};
+use aryavarth_testkit::{Connection, TestCluster, TimeoutPreset};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::all_types::{mask_expiry_times, run_command};
@@ -51,9 +51,11 @@ impl Shape {
         match self {
             Shape::Single => TestCluster::new_unstarted(1, None),
             Shape::Replicated => TestCluster::new_unstarted(NODES, None)
-                .with_timeouts(Timeouts::Medium)
+                .with_timeouts(TimeoutPreset::Medium)
                 .with_args(&["--replicated"]),
-            Shape::Sharded => TestCluster::new_unstarted(NODES, 2).with_timeouts(Timeouts::Medium),
+            Shape::Sharded => {
+                TestCluster::new_unstarted(NODES, 2).with_timeouts(TimeoutPreset::Medium)
+            }
         }
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use aryavarth_testkit::cluster::{Client, Outcome};
 use aryavarth_testkit::{
-    Connection, Reply, TestCluster, Timeouts, eventually, free_port, wait_for_value,
+    Connection, Reply, TestCluster, TimeoutPreset, eventually, free_port, wait_for_value,
 };
 
 use crate::replicated::{assert_replies, connect, run_command};
@@ -16,7 +16,7 @@ const CLUSTER_COMMANDS: [&str; 5] =
     ["CLUSTER SLOTS", "CLUSTER NODES", "CLUSTER SHARDS", "READONLY", "ASKING"];
 
 fn planned() -> TestCluster {
-    TestCluster::new_unstarted(3, 2).with_timeouts(Timeouts::Medium)
+    TestCluster::new_unstarted(3, 2).with_timeouts(TimeoutPreset::Medium)
 }
 
 fn filled() -> TestCluster {

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use aryavarth_testkit::cluster::{Client, Outcome};
 use aryavarth_testkit::{
-    Connection, Reply, TIMEOUT, TestCluster, TestServer, Timeouts, eventually, wait_for_value,
+    Connection, Reply, TIMEOUT, TestCluster, TestServer, TimeoutPreset, eventually, wait_for_value,
 };
 
 use crate::replicated::{
@@ -51,7 +51,7 @@ fn answer(cluster: &TestCluster, node: usize, line: &str) -> String {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_new_leader_that_has_got_a_snapshot_finds_all_writes() {
-    let mut cluster = replicated::start_with(Timeouts::Short);
+    let mut cluster = replicated::start_with(TimeoutPreset::Short);
     fill(&cluster);
     let [leader, behind, third] = leader_and_followers(&cluster);
     assert_eq!(answer(&cluster, behind, COUNT), "[90]");
@@ -110,7 +110,7 @@ fn read_cursor(connection: &mut Connection) -> Vec<String> {
 
 #[test]
 fn shards_answer_as_a_single_server() {
-    let cluster = TestCluster::new_unstarted(3, 3).with_timeouts(Timeouts::Medium).start_all();
+    let cluster = TestCluster::new_unstarted(3, 3).with_timeouts(TimeoutPreset::Medium).start_all();
     let server = TestServer::new().start();
     let mut single = server.client();
     (0..BOOKS)
@@ -169,7 +169,7 @@ fn shards_answer_as_a_single_server() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_search_during_splits_and_a_failover_is_complete_or_fails() {
     let mut cluster =
-        TestCluster::new_unstarted(3, None).with_timeouts(Timeouts::Short).start_all();
+        TestCluster::new_unstarted(3, None).with_timeouts(TimeoutPreset::Short).start_all();
     fill(&cluster);
     let shards =
         |cluster: &TestCluster| cluster.status(0).unwrap()["shards"].as_array().unwrap().len();

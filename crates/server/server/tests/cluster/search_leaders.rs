@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use aryavarth_testkit::{Connection, TestCluster, Timeouts, eventually, free_port};
+use aryavarth_testkit::{Connection, TestCluster, TimeoutPreset, eventually, free_port};
 
 use crate::replicated::{assert_replies, connect, leader_and_followers, run_command};
 
@@ -61,7 +61,7 @@ fn await_leader(cluster: &TestCluster, node: usize) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn leadership_goes_to_nodes_whose_indexes_are_ready() {
-    let mut cluster = TestCluster::new_unstarted(3, None).with_timeouts(Timeouts::Short);
+    let mut cluster = TestCluster::new_unstarted(3, None).with_timeouts(TimeoutPreset::Short);
     let host = cluster.address(0).rsplit_once(':').unwrap().0.to_owned();
     let ports = [(); 3].map(|()| free_port(&host).to_string());
     for (node, port) in ports.iter().enumerate() {

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use aryavarth_testkit::{TestCluster, Timeouts};
+use aryavarth_testkit::{TestCluster, TimeoutPreset};
 use tempfile::TempDir;
 
 use crate::load::LoadGenerator;
@@ -20,7 +20,7 @@ struct Deployment {
 }
 
 impl Deployment {
-    fn start(timeouts: Timeouts) -> Deployment {
+    fn start(timeouts: TimeoutPreset) -> Deployment {
         let directory = tempfile::tempdir().unwrap();
         let mut cluster = TestCluster::new_unstarted(3, 1).with_timeouts(timeouts);
         let files: Vec<_> = (0..3).map(|node| directory.path().join(node.to_string())).collect();
@@ -54,7 +54,7 @@ impl Deployment {
 
 #[test]
 fn the_status_leads_through_a_rotation_without_a_restart() {
-    let deployment = Deployment::start(Timeouts::Long);
+    let deployment = Deployment::start(TimeoutPreset::Long);
     let cluster = &deployment.cluster;
     let load = LoadGenerator::start(cluster);
     deployment.reload(0, BOTH);
@@ -77,7 +77,7 @@ fn the_status_leads_through_a_rotation_without_a_restart() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn nodes_reconnect_in_every_state_of_a_rotation_and_the_old_secret_ends_with_it() {
-    let mut deployment = Deployment::start(Timeouts::Shipped);
+    let mut deployment = Deployment::start(TimeoutPreset::Shipped);
     let load = LoadGenerator::start(&deployment.cluster);
     for content in [BOTH, NEW] {
         for node in 0..3 {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use aryavarth_testkit::{
-    Connection, Reply, TestCluster, Timeouts, eventually, free_port, wait_for_value,
+    Connection, Reply, TestCluster, TimeoutPreset, eventually, free_port, wait_for_value,
 };
 
 use crate::replicated::{assert_replies, connect, run_command};
@@ -21,7 +21,7 @@ impl SentinelCluster {
     fn start(
         count: usize,
         settings: &'static [&'static str],
-        timeouts: Timeouts,
+        timeouts: TimeoutPreset,
     ) -> SentinelCluster {
         let mut cluster =
             TestCluster::new_unstarted(count, None).with_timeouts(timeouts).with_args(settings);
@@ -94,7 +94,7 @@ fn await_message(subscriber: &mut Connection, wanted: impl Fn(&str) -> bool) {
 #[ignore = "long; `.ci/run full` runs it"]
 fn subscribers_learn_of_a_new_leader_and_a_lone_node_names_none() {
     let mut watched =
-        SentinelCluster::start(3, &["--sentinel-name", "mymaster jobs"], Timeouts::Short);
+        SentinelCluster::start(3, &["--sentinel-name", "mymaster jobs"], TimeoutPreset::Short);
     // On a busy machine, the leader may change at any time. The test therefore only checks that a
     // killed leader is replaced, and that the last `+switch-master` event names the current leader.
     let mut subscribers: Vec<[Connection; 2]> = Vec::new();
@@ -144,7 +144,7 @@ fn subscribers_learn_of_a_new_leader_and_a_lone_node_names_none() {
 
 #[test]
 fn every_node_lists_the_others_also_one_without_a_replica() {
-    let watched = SentinelCluster::start(4, &[], Timeouts::Long);
+    let watched = SentinelCluster::start(4, &[], TimeoutPreset::Long);
     let all_but = |addresses: &[String], node: usize| -> BTreeSet<String> {
         addresses.iter().filter(|it| **it != addresses[node]).cloned().collect()
     };
@@ -165,7 +165,7 @@ fn every_node_lists_the_others_also_one_without_a_replica() {
 #[test]
 fn idle_connections_make_room_and_the_password_is_checked() {
     let settings = &["--sentinel-maxclients", "3", "--sentinel-password", "secret"];
-    let mut watched = SentinelCluster::start(1, settings, Timeouts::Long);
+    let mut watched = SentinelCluster::start(1, settings, TimeoutPreset::Long);
     let is_error = |reply: Reply, code| matches!(reply, Reply::Error(it) if it.starts_with(code));
     let mut known = watched.connect(0);
     // Fail to log in often enough that the last few attempts are throttled.
@@ -188,7 +188,7 @@ fn idle_connections_make_room_and_the_password_is_checked() {
 
 #[test]
 fn other_connections_do_not_push_out_subscribers() {
-    let watched = SentinelCluster::start(1, &["--sentinel-maxclients", "4"], Timeouts::Long);
+    let watched = SentinelCluster::start(1, &["--sentinel-maxclients", "4"], TimeoutPreset::Long);
     let subscribe = || {
         let mut subscriber = watched.connect(0);
         subscriber.query(&["SUBSCRIBE", "+switch-master"]).unwrap();
@@ -210,7 +210,7 @@ fn other_connections_do_not_push_out_subscribers() {
 #[test]
 fn a_user_with_the_permission_hands_the_leadership_over() {
     const FAILOVER: &str = "SENTINEL FAILOVER mymaster";
-    let watched = SentinelCluster::start(3, &[], Timeouts::Long);
+    let watched = SentinelCluster::start(3, &[], TimeoutPreset::Long);
     let hand_over = |client: &mut Connection| {
         let old = watched.await_leader(&[0, 1, 2]);
         assert_replies(client, &[(FAILOVER, "OK")]);
@@ -253,7 +253,7 @@ fn a_user_with_the_permission_hands_the_leadership_over() {
 
 #[test]
 fn a_lone_node_refuses_a_failover() {
-    let watched = SentinelCluster::start(1, &[], Timeouts::Long);
+    let watched = SentinelCluster::start(1, &[], TimeoutPreset::Long);
     watched.await_leader(&[0]);
     let reply = run_command(&mut watched.connect(0), "SENTINEL FAILOVER mymaster");
     assert!(reply.starts_with("NOGOODSLAVE"), "{reply}");

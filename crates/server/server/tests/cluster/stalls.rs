@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use aryavarth_testkit::cluster::{Client, Outcome};
 use aryavarth_testkit::{
-    Connection, Reply, TIMEOUT, TestCluster, TestServer, Timeouts, eventually, free_port, sample,
-    send_signal, wait_for_value,
+    Connection, Reply, TIMEOUT, TestCluster, TestServer, TimeoutPreset, eventually, free_port,
+    sample, send_signal, wait_for_value,
 };
 use tempfile::TempDir;
 
@@ -79,7 +79,7 @@ struct Nodes {
 
 impl Nodes {
     fn start() -> Nodes {
-        let cluster = TestCluster::new_unstarted(3, None).with_timeouts(Timeouts::Shipped);
+        let cluster = TestCluster::new_unstarted(3, None).with_timeouts(TimeoutPreset::Shipped);
         let mut cluster = cluster.with_args(&["--replicated", "--io-threads", "2"]);
         let admins = [(); 3].map(|()| free_address());
         for (node, admin) in admins.iter().enumerate() {

@@ -6,7 +6,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
 use aryavarth_testkit::cluster::{Client, Network};
-use aryavarth_testkit::{TIMEOUT, TestCluster, Timeouts};
+use aryavarth_testkit::{TIMEOUT, TestCluster, TimeoutPreset};
 use aryavarth_topology::Slot;
 
 use crate::balance::{
@@ -33,7 +33,7 @@ const REST: Duration = Duration::from_secs(20);
 #[ignore = "needs the whole machine"]
 fn thirty_nodes_grow_lose_a_zone_and_shrink() {
     let mut cluster = TestCluster::new_unstarted(NODES, None)
-        .with_timeouts(Timeouts::Medium)
+        .with_timeouts(TimeoutPreset::Medium)
         .with_network(Network::new(NODES))
         .with_args(SETTINGS)
         .with_node_loss_timeout("30s");

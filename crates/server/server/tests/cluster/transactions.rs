@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts};
+use aryavarth_testkit::{Connection, Reply, TestCluster, TimeoutPreset};
 
 /// Number of keys that each transaction writes.
 const KEYS: usize = 32;
@@ -94,7 +94,7 @@ fn reads_in_a_row_see_whole_transactions_at_each_node() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn transactions_continue_during_leadership_transfers() {
-    let cluster = TestCluster::new_unstarted(3, 1).with_timeouts(Timeouts::Short).start_all();
+    let cluster = TestCluster::new_unstarted(3, 1).with_timeouts(TimeoutPreset::Short).start_all();
     let ids: Vec<String> = (0..3).map(|node| cluster.node_id(node).to_string()).collect();
     let addresses = cluster.addresses();
     let writer = cluster.spawn(move || write(addresses));

@@ -4,7 +4,7 @@
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
-use aryavarth_testkit::{TestCluster, Timeouts, eventually, free_port, wait_for_value};
+use aryavarth_testkit::{TestCluster, TimeoutPreset, eventually, free_port, wait_for_value};
 use serde_json::Value;
 
 /// Formats the problems in a cluster status, one per line, each with its suggested action.
@@ -62,7 +62,9 @@ pub fn http_get(address: &str, path: &str) -> String {
 }
 
 fn plan() -> TestCluster {
-    TestCluster::new_unstarted(3, 1).with_timeouts(Timeouts::Shipped).with_node_loss_timeout("1h")
+    TestCluster::new_unstarted(3, 1)
+        .with_timeouts(TimeoutPreset::Shipped)
+        .with_node_loss_timeout("1h")
 }
 
 fn wipe(cluster: &mut TestCluster, node: usize) {
@@ -106,8 +108,11 @@ fn a_wiped_volume_is_reported_with_the_command_that_heals_the_cluster() {
     let remedy = format!("run `aryavarth cluster remove {id} --lost`");
     wipe(&mut cluster, 2);
     // Start the wiped node without `join`, so that it has no peer to contact and stays idle.
-    let mut idle =
-        cluster.serve_command(&cluster.store_path(2), cluster.address(2), cluster.peer_address(2));
+    let mut idle = cluster.build_serve_command(
+        &cluster.store_path(2),
+        cluster.address(2),
+        cluster.peer_address(2),
+    );
     let idle = cluster.start_command(2, &mut idle);
     wait_for_unreachable_report(&cluster, 0, id, "no-cluster", &remedy);
     drop(idle);

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use aryavarth_testkit::cluster::{LinkCondition, Network};
-use aryavarth_testkit::{TestCluster, Timeouts};
+use aryavarth_testkit::{TestCluster, TimeoutPreset};
 
 use crate::load::LoadGenerator;
 
@@ -15,7 +15,7 @@ const BOUND: Duration = Duration::from_secs(20);
 fn slow_lossy_and_breaking_links_only_add_latency() {
     let network = Network::with_proxies(3);
     let cluster = TestCluster::new_unstarted(3, 4)
-        .with_timeouts(Timeouts::Shipped)
+        .with_timeouts(TimeoutPreset::Shipped)
         .with_network(network)
         .start_all();
     let load = LoadGenerator::start(&cluster);
@@ -40,7 +40,7 @@ fn slow_lossy_and_breaking_links_only_add_latency() {
 fn the_cluster_survives_one_way_link_failures() {
     let network = Network::with_proxies(3);
     let cluster = TestCluster::new_unstarted(3, 4)
-        .with_timeouts(Timeouts::Shipped)
+        .with_timeouts(TimeoutPreset::Shipped)
         .with_network(network)
         .start_all();
     let load = LoadGenerator::start(&cluster);
@@ -71,7 +71,7 @@ fn the_cluster_survives_one_way_link_failures() {
 fn bits_flipped_in_transit_are_detected() {
     let network = Network::with_proxies(3);
     let cluster = TestCluster::new_unstarted(3, 4)
-        .with_timeouts(Timeouts::Shipped)
+        .with_timeouts(TimeoutPreset::Shipped)
         .with_network(network)
         .start_all();
     let load = LoadGenerator::start(&cluster);

@@ -4,7 +4,7 @@
 //! tests the files written by real releases.
 
 use aryavarth_testkit::cluster::Client;
-use aryavarth_testkit::{TIMEOUT, TestCluster, Timeouts};
+use aryavarth_testkit::{TIMEOUT, TestCluster, TimeoutPreset};
 use aryavarth_topology::ClusterVersion;
 
 use crate::all_types::{read_all_types, write_all_types};
@@ -147,14 +147,16 @@ fn upgrade_go_back_and_finalize(mut cluster: TestCluster) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_sharded_cluster_is_upgraded_under_load() {
-    upgrade_go_back_and_finalize(TestCluster::new_unstarted(3, 3).with_timeouts(Timeouts::Short));
+    upgrade_go_back_and_finalize(
+        TestCluster::new_unstarted(3, 3).with_timeouts(TimeoutPreset::Short),
+    );
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_replicated_server_is_upgraded_under_load() {
     upgrade_go_back_and_finalize(
-        TestCluster::new_unstarted(3, None).with_timeouts(Timeouts::Short).with_args(&[
+        TestCluster::new_unstarted(3, None).with_timeouts(TimeoutPreset::Short).with_args(&[
             "--replicated",
             "--changes-keep",
             "1h",

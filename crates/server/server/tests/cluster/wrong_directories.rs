@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use aryavarth_testkit::{Connection, Log, Process, TestCluster, Timeouts, eventually};
+use aryavarth_testkit::{Connection, Log, Process, TestCluster, TimeoutPreset, eventually};
 
 use crate::load::LoadGenerator;
 use crate::replicated::{connect, reply_text, run_command};
@@ -35,7 +35,8 @@ fn copy(from: &Path, to: &Path) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_wiped_node_cannot_rejoin_under_its_old_id() {
-    let mut cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Short).start_all();
+    let mut cluster =
+        TestCluster::new_unstarted(3, 4).with_timeouts(TimeoutPreset::Short).start_all();
     let load = LoadGenerator::start(&cluster);
     load.await_replies(300);
     cluster.kill(1);
@@ -45,13 +46,13 @@ fn a_wiped_node_cannot_rejoin_under_its_old_id() {
     // The node loses its log but keeps its identity file.
     std::fs::remove_dir_all(store.join("segments")).unwrap();
     assert_refused(
-        &mut cluster.serve_command(&store, &client, &peer),
+        &mut cluster.build_serve_command(&store, &client, &peer),
         &["its log was lost", "--lost"],
     );
     // With the whole directory lost, the process would join as a new node at an address that is
     // already registered.
     std::fs::remove_dir_all(&store).unwrap();
-    let mut command = cluster.serve_command(&store, &client, &peer);
+    let mut command = cluster.build_serve_command(&store, &client, &peer);
     assert_refused(command.args(["--join", cluster.peer_address(0)]), &["is the address of node"]);
     // Follow the advice in the error messages and remove the node as lost.
     let status = cluster.status(0).unwrap();
@@ -74,7 +75,8 @@ fn a_wiped_node_cannot_rejoin_under_its_old_id() {
 
 #[test]
 fn a_copy_of_a_running_node_is_rejected() {
-    let mut cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Medium).start_all();
+    let mut cluster =
+        TestCluster::new_unstarted(3, 4).with_timeouts(TimeoutPreset::Medium).start_all();
     let load = LoadGenerator::start(&cluster);
     load.await_replies(300);
     assert_eq!(cluster.stop(2), Some(0), "{}", cluster.log(2));
@@ -84,7 +86,8 @@ fn a_copy_of_a_running_node_is_rejected() {
     load.await_replies(300);
     // Start the copy at another address, with the same node ID and a shorter log.
     let elsewhere = TestCluster::new_unstarted(1, 4);
-    let mut command = cluster.serve_command(&twin, elsewhere.address(0), elsewhere.peer_address(0));
+    let mut command =
+        cluster.build_serve_command(&twin, elsewhere.address(0), elsewhere.peer_address(0));
     assert_refused(&mut command, &["runs at", "copied"]);
     load.await_replies(300);
     load.stop_and_verify(&cluster);
@@ -92,7 +95,8 @@ fn a_copy_of_a_running_node_is_rejected() {
 
 #[test]
 fn a_node_of_another_cluster_is_ignored() {
-    let mut cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Medium).start_all();
+    let mut cluster =
+        TestCluster::new_unstarted(3, 4).with_timeouts(TimeoutPreset::Medium).start_all();
     let mut other = TestCluster::start(1, 4);
     let load = LoadGenerator::start(&cluster);
     load.await_replies(300);
@@ -102,7 +106,7 @@ fn a_node_of_another_cluster_is_ignored() {
     // Without any keys, the foreign node looks like a member that lost its disk and then
     // bootstrapped a new cluster instead of joining.
     let serve = |other: &TestCluster| {
-        cluster.serve_command(&other.store_path(0), other.address(0), cluster.peer_address(2))
+        cluster.build_serve_command(&other.store_path(0), other.address(0), cluster.peer_address(2))
     };
     assert_refused(&mut serve(&other), &["has a node", "--join"]);
     other.start_node(0);
@@ -125,7 +129,7 @@ fn without_the_secret(elsewhere: &TestCluster) -> Command {
     let secret = store.with_extension("secret");
     std::fs::write(&secret, "open barley, which no other node has").unwrap();
     let mut command =
-        elsewhere.serve_command(&store, elsewhere.address(0), elsewhere.peer_address(0));
+        elsewhere.build_serve_command(&store, elsewhere.address(0), elsewhere.peer_address(0));
     command.arg("--cluster-secret-file").arg(&secret);
     command
 }
@@ -161,13 +165,14 @@ fn adding_a_node_without_the_secret_reports_that_it_was_refused() {
 
 #[test]
 fn adding_a_node_that_is_not_admitted_in_time_reports_it_and_the_node_joins_later() {
-    let mut cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Medium).start_all();
+    let mut cluster =
+        TestCluster::new_unstarted(3, 4).with_timeouts(TimeoutPreset::Medium).start_all();
     // Take away the quorum, so that no new node can be admitted.
     (1..3).for_each(|node| cluster.kill(node));
     let elsewhere = TestCluster::new_unstarted(1, 4);
     let address = elsewhere.address(0);
     let mut command =
-        elsewhere.serve_command(&elsewhere.store_path(0), address, elsewhere.peer_address(0));
+        elsewhere.build_serve_command(&elsewhere.store_path(0), address, elsewhere.peer_address(0));
     let _waiting = elsewhere.start_command(0, &mut command);
     eventually("it waits to be added", || Connection::open(address).is_ok());
     let (code, said) = cluster.run_cluster_command(0, &["add", address, "--within", "1s"]);
@@ -182,9 +187,9 @@ fn adding_a_node_that_is_not_admitted_in_time_reports_it_and_the_node_joins_late
 
 #[test]
 fn a_node_with_a_password_and_no_secret_admits_no_stranger() {
-    let places = TestCluster::new_unstarted(4, None).with_timeouts(Timeouts::Medium);
+    let places = TestCluster::new_unstarted(4, None).with_timeouts(TimeoutPreset::Medium);
     let node = |at: usize, words: &[&str]| {
-        let mut command = places.serve_command(
+        let mut command = places.build_serve_command(
             &places.store_path(at),
             places.address(at),
             places.peer_address(at),
@@ -219,8 +224,11 @@ fn a_node_with_a_password_and_no_secret_admits_no_stranger() {
     }
 
     // Once the cluster has stored a password, its node refuses to restart without a cluster secret.
-    let mut closed =
-        places.serve_command(&places.store_path(0), places.address(0), places.peer_address(0));
+    let mut closed = places.build_serve_command(
+        &places.store_path(0),
+        places.address(0),
+        places.peer_address(0),
+    );
     let closed = places.start_command(0, &mut closed);
     await_ok(0, "ACL CLUSTER-SETUSER default >secret");
     drop(closed);

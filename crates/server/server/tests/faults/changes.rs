@@ -66,7 +66,7 @@ fn data_and_changes_agree_after_a_crash_at_any_call() {
     for call in 1.. {
         let disk = SimDisk::new();
         let mut machine = start(&disk, HOUR);
-        disk.crash_at(disk.calls() + call);
+        disk.crash_at(disk.device_call_count() + call);
         let mut client = machine.client();
         let acknowledged = lines.iter().take_while(|line| run(&mut client, line).is_ok()).count();
         let has_crashed = disk.is_crashed();

@@ -87,7 +87,7 @@ fn check(image: &SimDisk, known: &[Known], what: &str) {
 fn crash_at(call: u64) -> bool {
     let disk = SimDisk::new();
     let mut machine = SimDiskServer::start(&disk, Durability::Always);
-    disk.crash_at(disk.calls() + call);
+    disk.crash_at(disk.device_call_count() + call);
     let socket = machine.socket().to_owned();
     let clients: Vec<_> = (0..CLIENTS)
         .map(|number| {

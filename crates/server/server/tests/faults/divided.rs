@@ -77,7 +77,7 @@ fn a_crash_leaves_each_value_as_before_or_after_its_command() {
         let disk = SimDisk::new();
         let mut machine = SimDiskServer::start(&disk, Durability::Always);
         let client = &mut machine.client();
-        disk.crash_at(disk.calls() + call);
+        disk.crash_at(disk.device_call_count() + call);
         let Some(acknowledged) = writes.iter().position(|line| run(client, line).is_err()) else {
             assert!(call > writes.len() as u64, "only {call} calls");
             return;

@@ -85,7 +85,7 @@ fn a_crash_at_any_call_leaves_all_old_or_all_new_data() {
             let mut machine = filled(&disk, durability, &old);
             let mut client = machine.client();
             let new = Arc::clone(&new);
-            disk.crash_at(disk.calls() + call);
+            disk.crash_at(disk.device_call_count() + call);
             let client = thread::spawn(move || replace(&mut client, &new).is_ok());
             eventually("an end or a crash", || client.is_finished() || disk.is_crashed());
             let has_crashed = disk.is_crashed();

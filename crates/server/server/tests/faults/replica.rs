@@ -16,7 +16,7 @@ use aryavarth_topology::reserved::REPLICATION_POSITION;
 use crate::embedded::InProcessServer;
 
 fn source() -> InProcessServer {
-    let setup = TestServer::new().with_port().set("durability", "os");
+    let setup = TestServer::new().with_free_tcp_port().set("durability", "os");
     InProcessServer::start(
         setup.set("repl-backlog-size", "8mb").set("repl-ping-replica-period", 3000),
     )
@@ -85,7 +85,7 @@ fn crashed_at(
     // Pause the primary, so that replication does not begin until the crash point is set.
     send(source, "CLIENT PAUSE 60000 ALL");
     let replica = Replica::start(&disk, dir, source, settings);
-    disk.crash_at(disk.calls() + call);
+    disk.crash_at(disk.device_call_count() + call);
     send(source, "CLIENT UNPAUSE");
     eventually("an end or a crash", || disk.is_crashed() || replica.has_all_of(source));
     disk.is_crashed().then_some(disk)

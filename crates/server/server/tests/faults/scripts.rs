@@ -31,7 +31,7 @@ fn number(store: &KvStore, key: &str) -> i64 {
 fn crash_at(call: u64) -> bool {
     let disk = SimDisk::new();
     let mut machine = SimDiskServer::start(&disk, Durability::Always);
-    disk.crash_at(disk.calls() + call);
+    disk.crash_at(disk.device_call_count() + call);
     let mut client = machine.client();
     let mut acknowledged = 0;
     for step in 1..=STEPS {

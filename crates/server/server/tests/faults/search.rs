@@ -46,7 +46,7 @@ fn an_index_equals_the_store_after_a_crash_at_each_call() {
         let mut machine = start(&disk);
         let client = &mut machine.client();
         run(client, "FT.INFO i").unwrap();
-        disk.crash_at(disk.calls() + call);
+        disk.crash_at(disk.device_call_count() + call);
         for line in
             ["DEL a", "HSET c t new", "HSET d t new", "HSET b t new", "FT.INFO i", "HSET d t old"]
         {

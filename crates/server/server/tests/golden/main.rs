@@ -55,5 +55,5 @@ static ALLOCATOR: aryavarth_base::heap::CountingAllocator = aryavarth_base::heap
 #[test]
 fn golden_scripts_get_the_expected_replies() {
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
-    aryavarth_testkit::golden::check(&scripts, script::run);
+    aryavarth_testkit::golden::check_golden_scripts(&scripts, script::run);
 }

@@ -10,7 +10,7 @@ pub trait ModelValue: Clone + Default + PartialEq {
     const NAME: &'static str;
 }
 
-pub fn key<V: ModelValue>(number: usize) -> String {
+pub fn numbered_key<V: ModelValue>(number: usize) -> String {
     format!("{}:{number}", V::NAME)
 }
 
@@ -18,8 +18,8 @@ pub fn key<V: ModelValue>(number: usize) -> String {
 /// values.
 pub fn random_key_command<V: ModelValue>(values: &mut [V; KEYS], random: &mut Rng) -> ModelStep {
     let [from, to] = [(); 2].map(|()| random.usize(..KEYS));
-    let source = key::<V>(from);
-    let target = key::<V>(to);
+    let source = numbered_key::<V>(from);
+    let target = numbered_key::<V>(to);
     let exists = values[from] != V::default();
     match random.u8(..5) {
         0 if exists => {
@@ -48,7 +48,7 @@ pub fn random_key_command<V: ModelValue>(values: &mut [V; KEYS], random: &mut Rn
 pub fn cleanup_steps<V: ModelValue>(values: &[V; KEYS]) -> Vec<ModelStep> {
     let remove = |(number, value): (usize, &V)| {
         let exists = *value != V::default();
-        ModelStep::expect_integer(format!("DEL {}", key::<V>(number)), usize::from(exists))
+        ModelStep::expect_integer(format!("DEL {}", numbered_key::<V>(number)), usize::from(exists))
     };
     values.iter().enumerate().map(remove).collect()
 }

@@ -2,7 +2,7 @@
 
 use fastrand::Rng;
 
-use super::keys::{self, ModelValue, key};
+use super::keys::{self, ModelValue, numbered_key};
 use super::step::{KEYS, Model, ModelStep, index_range, long_element};
 
 type List = Vec<String>;
@@ -24,7 +24,7 @@ const SCRIPT: &str = "for\tn=1,tonumber(ARGV[1])\tdo\tredis.call('RPUSH',KEYS[1]
 
 impl ListModel {
     fn change(&mut self, number: usize, random: &mut Rng) -> ModelStep {
-        let key = key::<List>(number);
+        let key = numbered_key::<List>(number);
         let list = &mut self.0[number];
         let items: Vec<String> = (0..random.usize(1..4)).map(|_| item(random)).collect();
         let line = items.join(" ");
@@ -75,7 +75,11 @@ impl ListModel {
         let [from, to] = [(); 2].map(|()| random.usize(..KEYS));
         let [is_left, to_left] = [(); 2].map(|()| random.bool());
         let [end, other] = [is_left, to_left].map(|left| if left { "LEFT" } else { "RIGHT" });
-        let line = format!("LMOVE {} {} {end} {other}", key::<List>(from), key::<List>(to));
+        let line = format!(
+            "LMOVE {} {} {end} {other}",
+            numbered_key::<List>(from),
+            numbered_key::<List>(to)
+        );
         let source = &mut self.0[from];
         let item = match is_left {
             _ if source.is_empty() => None,
@@ -97,7 +101,7 @@ impl ListModel {
         let selector = if is_exact { "EXACTLY" } else { "COUNT" };
         let most = random.usize(1..10);
         let order = if keeps_order { "BULK" } else { "OBO" };
-        let keys = [from, to].map(key::<List>).join(" ");
+        let keys = [from, to].map(numbered_key::<List>).join(" ");
         let line = format!("LMOVEM {keys} {end} {other} {selector} {most} {order}");
         let source = &mut self.0[from];
         let count = most.min(source.len());
@@ -116,7 +120,7 @@ impl ListModel {
     }
 
     fn read(&self, number: usize, random: &mut Rng) -> ModelStep {
-        let key = key::<List>(number);
+        let key = numbered_key::<List>(number);
         let list = &self.0[number];
         let start = random.i64(-10..10);
         let stop = random.i64(-10..10);
@@ -177,7 +181,10 @@ impl Model for ListModel {
         if self.0[number].is_empty() && random.bool() {
             let long = long_element(random);
             self.0[number].push(long.clone());
-            return ModelStep::expect_integer(format!("RPUSH {} {long}", key::<List>(number)), 1);
+            return ModelStep::expect_integer(
+                format!("RPUSH {} {long}", numbered_key::<List>(number)),
+                1,
+            );
         }
         match random.u8(..20) {
             0 => keys::random_key_command(&mut self.0, random),
@@ -192,10 +199,13 @@ impl Model for ListModel {
         let read = |(number, list): (usize, &List)| {
             [
                 ModelStep::expect_strings(
-                    format!("LRANGE {} 0 -1", key::<List>(number)),
+                    format!("LRANGE {} 0 -1", numbered_key::<List>(number)),
                     list.clone(),
                 ),
-                ModelStep::expect_integer(format!("LLEN {}", key::<List>(number)), list.len()),
+                ModelStep::expect_integer(
+                    format!("LLEN {}", numbered_key::<List>(number)),
+                    list.len(),
+                ),
             ]
         };
         self.0.iter().enumerate().flat_map(read).collect()

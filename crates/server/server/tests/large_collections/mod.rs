@@ -182,5 +182,5 @@ fn uncommitted_changes_are_seen_and_committed() {
 
 fn elements_in(store: &KvStore) -> u64 {
     let elements = store.keyspace(ELEMENTS.name, aryavarth::Keyspace::ordered()).unwrap();
-    elements.in_order(|view| view.count_elements_before(&[u8::MAX])).unwrap()
+    elements.with_ordered_view(|view| view.count_elements_before(&[u8::MAX])).unwrap()
 }

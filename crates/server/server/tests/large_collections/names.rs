@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 use aryavarth_testkit::Reply;
 use fastrand::Rng;
 
-use super::keys::{self, ModelValue, key};
+use super::keys::{self, ModelValue, numbered_key};
 use super::step::{ExpectedReply, KEYS, Model, ModelStep, long_element};
 
 /// A hash field's value and its most recently assigned TTL in seconds, if any.
@@ -43,7 +43,7 @@ pub fn random_name<'n>(
 
 impl HashModel {
     fn change(&mut self, number: usize, random: &mut Rng) -> ModelStep {
-        let key = key::<Hash>(number);
+        let key = numbered_key::<Hash>(number);
         let hash = &mut self.0[number];
         let names = [(); 3].map(|()| random_name(hash.keys(), random));
         match random.u8(..4) {
@@ -75,7 +75,7 @@ impl HashModel {
     }
 
     fn change_lifetime(&mut self, number: usize, random: &mut Rng) -> ModelStep {
-        let key = key::<Hash>(number);
+        let key = numbered_key::<Hash>(number);
         let hash = &mut self.0[number];
         let name = random_name(hash.keys(), random);
         let seconds = if random.bool() { 2000 } else { 5000 };
@@ -136,7 +136,7 @@ impl HashModel {
     }
 
     fn read(&self, number: usize, random: &mut Rng) -> ModelStep {
-        let key = key::<Hash>(number);
+        let key = numbered_key::<Hash>(number);
         let hash = &self.0[number];
         let name = random_name(hash.keys(), random);
         match random.u8(..5) {
@@ -160,7 +160,7 @@ impl HashModel {
 fn get_all(number: usize, hash: &Hash) -> ModelStep {
     let fields = hash.iter().flat_map(|(name, (value, _))| [name.clone(), value.clone()]);
     let expected = ExpectedReply::Groups(fields.collect(), 2);
-    ModelStep::new(format!("HGETALL {}", key::<Hash>(number)), expected)
+    ModelStep::new(format!("HGETALL {}", numbered_key::<Hash>(number)), expected)
 }
 
 /// Returns a step that checks the TTLs of all fields and of one nonexistent field.
@@ -173,7 +173,7 @@ fn lifetimes(number: usize, hash: &Hash) -> ModelStep {
     let mut ranges: Vec<RangeInclusive<i64>> = hash.values().map(range).collect();
     ranges.push(RangeInclusive::new(-2, -2));
     let names: Vec<&str> = hash.keys().map(String::as_str).chain(["missing"]).collect();
-    let key = key::<Hash>(number);
+    let key = numbered_key::<Hash>(number);
     let count = names.len();
     let names = names.join(" ");
     ModelStep::new(format!("HTTL {key} FIELDS {count} {names}"), ExpectedReply::Within(ranges))
@@ -186,7 +186,7 @@ impl Model for HashModel {
             let long = long_element(random);
             self.0[number].insert("long".to_owned(), (long.clone(), None));
             return ModelStep::expect_integer(
-                format!("HSET {} long {long}", key::<Hash>(number)),
+                format!("HSET {} long {long}", numbered_key::<Hash>(number)),
                 1,
             );
         }
@@ -200,8 +200,10 @@ impl Model for HashModel {
 
     fn read_all(&self) -> Vec<ModelStep> {
         let read = |(number, hash): (usize, &Hash)| {
-            let length =
-                ModelStep::expect_integer(format!("HLEN {}", key::<Hash>(number)), hash.len());
+            let length = ModelStep::expect_integer(
+                format!("HLEN {}", numbered_key::<Hash>(number)),
+                hash.len(),
+            );
             [get_all(number, hash), length, lifetimes(number, hash)]
         };
         self.0.iter().enumerate().flat_map(read).collect()
@@ -214,7 +216,7 @@ impl Model for HashModel {
 
 impl SetModel {
     fn change(&mut self, number: usize, random: &mut Rng) -> ModelStep {
-        let key = key::<Set>(number);
+        let key = numbered_key::<Set>(number);
         let set = &mut self.0[number];
         let names = [(); 3].map(|()| random_name(set.iter(), random));
         let line = names.join(" ");
@@ -236,7 +238,7 @@ impl SetModel {
                 let [one, other, target] = [(); 3].map(|()| random.usize(..KEYS));
                 let union: Set = self.0[one].union(&self.0[other]).cloned().collect();
                 self.0[target] = union;
-                let keys = [target, one, other].map(self::key::<Set>).join(" ");
+                let keys = [target, one, other].map(self::numbered_key::<Set>).join(" ");
                 ModelStep::expect_integer(format!("SUNIONSTORE {keys}"), self.0[target].len())
             }
             _ => {
@@ -246,7 +248,7 @@ impl SetModel {
                 if was_there {
                     self.0[to].insert(name.clone());
                 }
-                let target = self::key::<Set>(to);
+                let target = self::numbered_key::<Set>(to);
                 ModelStep::expect_integer(
                     format!("SMOVE {key} {target} {name}"),
                     usize::from(was_there),
@@ -256,7 +258,7 @@ impl SetModel {
     }
 
     fn read(&self, number: usize, random: &mut Rng) -> ModelStep {
-        let key = key::<Set>(number);
+        let key = numbered_key::<Set>(number);
         let set = &self.0[number];
         let name = random_name(set.iter(), random);
         match random.u8(..4) {
@@ -277,7 +279,7 @@ impl SetModel {
 
 fn members(number: usize, set: &Set) -> ModelStep {
     let expected = ExpectedReply::Groups(set.iter().cloned().collect(), 1);
-    ModelStep::new(format!("SMEMBERS {}", key::<Set>(number)), expected)
+    ModelStep::new(format!("SMEMBERS {}", numbered_key::<Set>(number)), expected)
 }
 
 impl Model for SetModel {
@@ -286,7 +288,10 @@ impl Model for SetModel {
         if self.0[number].is_empty() && random.bool() {
             let long = long_element(random);
             self.0[number].insert(long.clone());
-            return ModelStep::expect_integer(format!("SADD {} {long}", key::<Set>(number)), 1);
+            return ModelStep::expect_integer(
+                format!("SADD {} {long}", numbered_key::<Set>(number)),
+                1,
+            );
         }
         match random.u8(..20) {
             0 => keys::random_key_command(&mut self.0, random),
@@ -297,8 +302,10 @@ impl Model for SetModel {
 
     fn read_all(&self) -> Vec<ModelStep> {
         let read = |(number, set): (usize, &Set)| {
-            let length =
-                ModelStep::expect_integer(format!("SCARD {}", key::<Set>(number)), set.len());
+            let length = ModelStep::expect_integer(
+                format!("SCARD {}", numbered_key::<Set>(number)),
+                set.len(),
+            );
             [members(number, set), length]
         };
         self.0.iter().enumerate().flat_map(read).collect()

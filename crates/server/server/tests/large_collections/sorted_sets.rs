@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use aryavarth_testkit::Reply;
 use fastrand::Rng;
 
-use super::keys::{self, ModelValue, key};
+use super::keys::{self, ModelValue, numbered_key};
 use super::names::random_name;
 use super::step::{ExpectedReply, KEYS, Model, ModelStep, index_range, long_element};
 
@@ -37,7 +37,7 @@ fn remove(set: &mut SortedSet, members: &[(i64, String)]) {
 
 impl SortedSetModel {
     fn change(&mut self, number: usize, random: &mut Rng) -> ModelStep {
-        let key = key::<SortedSet>(number);
+        let key = numbered_key::<SortedSet>(number);
         let set = &mut self.0[number];
         let names = [(); 3].map(|()| random_name(set.keys(), random));
         let before = set.len();
@@ -102,7 +102,7 @@ impl SortedSetModel {
         let count = random.usize(1..4);
         let start = random.i64(-5..5);
         let stop = random.i64(-5..5);
-        let keys = [number, to].map(key::<SortedSet>).join(" ");
+        let keys = [number, to].map(numbered_key::<SortedSet>).join(" ");
         let set = &self.0[number];
         let mut members = in_order(&self.0[number]);
         let line = match random.u8(..4) {
@@ -138,7 +138,7 @@ impl SortedSetModel {
     }
 
     fn read(&self, number: usize, random: &mut Rng) -> ModelStep {
-        let key = key::<SortedSet>(number);
+        let key = numbered_key::<SortedSet>(number);
         let set = &self.0[number];
         let name = random_name(set.keys(), random);
         let mut members = in_order(set);
@@ -187,7 +187,7 @@ impl Model for SortedSetModel {
             let long = long_element(random);
             self.0[number].insert(long.clone(), 1);
             return ModelStep::expect_integer(
-                format!("ZADD {} 1 {long}", key::<SortedSet>(number)),
+                format!("ZADD {} 1 {long}", numbered_key::<SortedSet>(number)),
                 1,
             );
         }
@@ -201,7 +201,7 @@ impl Model for SortedSetModel {
 
     fn read_all(&self) -> Vec<ModelStep> {
         let read = |(number, set): (usize, &SortedSet)| {
-            let key = key::<SortedSet>(number);
+            let key = numbered_key::<SortedSet>(number);
             let members = flat(&in_order(set));
             [
                 ModelStep::expect_strings(format!("ZRANGE {key} 0 -1 WITHSCORES"), members),

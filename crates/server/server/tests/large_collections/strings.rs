@@ -5,7 +5,7 @@ use std::ops::Range;
 use aryavarth_testkit::Reply;
 use fastrand::Rng;
 
-use super::keys::{self, ModelValue, key};
+use super::keys::{self, ModelValue, numbered_key};
 use super::step::{ExpectedReply, KEYS, Model, ModelStep};
 
 type Text = Vec<u8>;
@@ -40,13 +40,13 @@ fn bulk(line: String, bytes: &[u8]) -> ModelStep {
 }
 
 fn get(number: usize, text: &[u8]) -> ModelStep {
-    let line = format!("GET {}", key::<Text>(number));
+    let line = format!("GET {}", numbered_key::<Text>(number));
     if text.is_empty() { ModelStep::expect_string(line, None::<String>) } else { bulk(line, text) }
 }
 
 impl StringModel {
     fn change(&mut self, number: usize, random: &mut Rng) -> ModelStep {
-        let key = key::<Text>(number);
+        let key = numbered_key::<Text>(number);
         let text = &mut self.0[number];
         let at = random.usize(..END);
         match random.u8(..12) {
@@ -87,7 +87,7 @@ impl StringModel {
     }
 
     fn read(&self, number: usize, random: &mut Rng) -> ModelStep {
-        let key = key::<Text>(number);
+        let key = numbered_key::<Text>(number);
         let text = &self.0[number];
         let from = random.usize(..END);
         let length = random.usize(1..10_000);
@@ -147,7 +147,10 @@ impl Model for StringModel {
         let read = |(number, text): (usize, &Text)| {
             [
                 get(number, text),
-                ModelStep::expect_integer(format!("STRLEN {}", key::<Text>(number)), text.len()),
+                ModelStep::expect_integer(
+                    format!("STRLEN {}", numbered_key::<Text>(number)),
+                    text.len(),
+                ),
             ]
         };
         self.0.iter().enumerate().flat_map(read).collect()

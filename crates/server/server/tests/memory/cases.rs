@@ -50,7 +50,7 @@ const FIXTURES: [(&str, &str); 19] = [
     ("x1", "XADD new 1 name value ; XGROUP CREATE new G 0 ; XREADGROUP GROUP G C STREAMS new >"),
 ];
 
-pub struct MemoryCase {
+pub struct MemoryTestCase {
     pub text: String,
     /// Whether the arguments were guessed from the command table, in which case an error reply is
     /// acceptable.
@@ -61,11 +61,11 @@ pub struct MemoryCase {
 ///
 /// # Panics
 /// Panics if a command that takes keys has no line in `cases.txt`.
-pub fn all_cases() -> Vec<MemoryCase> {
+pub fn all_cases() -> Vec<MemoryTestCase> {
     let lines = include_str!("cases.txt").lines();
     let lines = lines.filter(|line| !line.is_empty() && !line.starts_with('#'));
-    let mut cases: Vec<MemoryCase> =
-        lines.flat_map(choices).map(|text| MemoryCase { text, is_guessed: false }).collect();
+    let mut cases: Vec<MemoryTestCase> =
+        lines.flat_map(choices).map(|text| MemoryTestCase { text, is_guessed: false }).collect();
     let measured = cases.iter().flat_map(|case| case.setup_and_measured_requests().1.split(';'));
     let measured: Vec<String> =
         measured.map(|it| format!("{} ", it.trim_matches([' ', '{', '}']))).collect();
@@ -78,7 +78,7 @@ pub fn all_cases() -> Vec<MemoryCase> {
         }
         assert!(command.key_specs.is_empty(), "add a line for {name}to tests/memory/cases.txt");
         let arguments: String = command.docs.arguments.iter().map(guess).collect();
-        cases.push(MemoryCase { text: name + &arguments, is_guessed: true });
+        cases.push(MemoryTestCase { text: name + &arguments, is_guessed: true });
     }
     cases
 }
@@ -106,7 +106,7 @@ fn guess(argument: &Argument) -> String {
     }
 }
 
-impl MemoryCase {
+impl MemoryTestCase {
     /// Splits the case into its setup requests and the requests that are measured.
     pub fn setup_and_measured_requests(&self) -> (&str, &str) {
         self.text.split_once('/').unwrap_or(("", &self.text))
@@ -121,7 +121,7 @@ impl MemoryCase {
 
 /// The argument lengths and element counts to use when generating the requests of a test case.
 #[derive(Clone, Copy, Debug)]
-pub struct CaseSizes {
+pub struct RequestSizeParameters {
     /// The kinds of arguments to make long. The first argument of each such kind is padded with
     /// [`LONG_ARGUMENT_BYTES`] bytes.
     pub long: &'static [&'static str],
@@ -131,19 +131,20 @@ pub struct CaseSizes {
     pub many: usize,
 }
 
-impl CaseSizes {
+impl RequestSizeParameters {
     /// Returns whether applying these sizes makes the requests of `case` larger. Sizes that specify
     /// long arguments affect only cases that have such an argument. Other sizes affect only cases
     /// that contain a repeated group.
-    pub fn affects_case(&self, case: &MemoryCase) -> bool {
+    pub fn affects_case(&self, case: &MemoryTestCase) -> bool {
         let text = case.fixture_requests() + &case.text;
-        let few = CaseSizes { many: 2, ..*self };
+        let few = RequestSizeParameters { many: 2, ..*self };
         let plain = match (self.long, self.width) {
-            ([], 0) => CaseSizes { many: 4, ..few },
-            _ => CaseSizes { long: &[], width: 0, ..few },
+            ([], 0) => RequestSizeParameters { many: 4, ..few },
+            _ => RequestSizeParameters { long: &[], width: 0, ..few },
         };
-        let packed =
-            |it: CaseSizes| it.expand_requests(&text, &[]).into_iter().map(|it| it.to_resp_bytes());
+        let packed = |it: RequestSizeParameters| {
+            it.expand_requests(&text, &[]).into_iter().map(|it| it.to_resp_bytes())
+        };
         packed(few).ne(packed(plain))
     }
 

@@ -12,7 +12,7 @@ use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_testkit::eventually;
 
 use super::allocator::{self, MemoryPeaks};
-use super::cases::{self, CaseSizes, MemoryCase};
+use super::cases::{self, MemoryTestCase, RequestSizeParameters};
 use super::host::{Client, MeasuredServer, parse_command};
 
 /// Number of bytes that a command may allocate without accounting for them.
@@ -79,7 +79,11 @@ impl Observed {
     }
 
     /// Runs a case and returns its memory peaks, together with its first error reply, if any.
-    fn measure(&mut self, case: &MemoryCase, shape: CaseSizes) -> (MemoryPeaks, Option<String>) {
+    fn measure(
+        &mut self,
+        case: &MemoryTestCase,
+        shape: RequestSizeParameters,
+    ) -> (MemoryPeaks, Option<String>) {
         eventually("all keys are removed", || {
             self.operator.first_error(&[cmd("FLUSHALL")]).is_none()
         });
@@ -105,7 +109,7 @@ impl Observed {
 }
 
 /// Runs the cases that contain one of the comma-separated strings in `chosen`.
-fn check(chosen: &str, shapes: impl IntoIterator<Item = CaseSizes>) {
+fn check(chosen: &str, shapes: impl IntoIterator<Item = RequestSizeParameters>) {
     let _process = allocator::acquire_test_lock();
     let only = std::env::var("ONLY").ok();
     let mut faults = Vec::new();
@@ -148,13 +152,13 @@ fn check(chosen: &str, shapes: impl IntoIterator<Item = CaseSizes>) {
 
 #[test]
 fn each_command_has_a_case_and_a_sample_counts_its_memory() {
-    check(SAMPLE, [CaseSizes { long: KINDS, width: 0, many: 250 }]);
+    check(SAMPLE, [RequestSizeParameters { long: KINDS, width: 0, many: 250 }]);
 }
 
 #[test]
 #[ignore = "needs an optimised build"]
 fn each_command_counts_long_arguments_times_many_elements() {
-    check("", [CaseSizes { long: KINDS, width: 0, many: 300 }]);
+    check("", [RequestSizeParameters { long: KINDS, width: 0, many: 300 }]);
 }
 
 /// Makes only one kind of argument long at a time. Otherwise, the memory charged for one long
@@ -162,17 +166,17 @@ fn each_command_counts_long_arguments_times_many_elements() {
 #[test]
 #[ignore = "needs an optimised build"]
 fn each_command_counts_each_long_argument_in_turn() {
-    check("", KINDS.chunks(1).map(|long| CaseSizes { long, width: 0, many: 300 }));
+    check("", KINDS.chunks(1).map(|long| RequestSizeParameters { long, width: 0, many: 300 }));
 }
 
 #[test]
 #[ignore = "needs an optimised build"]
 fn each_command_counts_wide_elements() {
-    check("", [CaseSizes { long: &[], width: 40_000, many: 400 }]);
+    check("", [RequestSizeParameters { long: &[], width: 40_000, many: 400 }]);
 }
 
 #[test]
 #[ignore = "needs an optimised build"]
 fn each_command_counts_very_many_elements() {
-    check("", [CaseSizes { long: &[], width: 0, many: 20_000 }]);
+    check("", [RequestSizeParameters { long: &[], width: 0, many: 20_000 }]);
 }

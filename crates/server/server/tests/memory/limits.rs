@@ -7,7 +7,7 @@ use aryavarth_testkit::eventually;
 use aryavarth_topology::{Database, NodeId};
 
 use super::allocator;
-use super::cases::{CaseSizes, LONG_ARGUMENT_BYTES};
+use super::cases::{LONG_ARGUMENT_BYTES, RequestSizeParameters};
 use super::host::{Client, MeasuredServer, parse_command};
 
 const LIMIT: (&str, &str) = ("maxmemory-clients", "8mb");
@@ -17,7 +17,7 @@ const EVENTS: (&str, &str) = ("notify-keyspace-events", "AKEm");
 const MAX_ALLOCATED: isize = 32 << 20;
 
 fn requests(text: &str, many: usize) -> Vec<Command> {
-    CaseSizes { long: &["label"], width: 0, many }.expand_requests(text, &[])
+    RequestSizeParameters { long: &["label"], width: 0, many }.expand_requests(text, &[])
 }
 
 /// Sends the requests, asserts that the server's allocations stay below `MAX_ALLOCATED`, and
@@ -358,7 +358,7 @@ fn a_transaction_or_script_that_lacks_memory_writes_nothing() {
 fn a_flush_holds_few_long_keys_at_a_time() {
     let _process = allocator::acquire_test_lock();
     let host = MeasuredServer::start(&[LIMIT]);
-    let shape = CaseSizes { long: &[], width: LONG_ARGUMENT_BYTES, many: 600 };
+    let shape = RequestSizeParameters { long: &[], width: LONG_ARGUMENT_BYTES, many: 600 };
     host.client().run(&shape.expand_requests("{ SET key 1 ; }", &[]));
     assert_refused(&host, &requests("MULTI ; FLUSHALL ; EXEC", 0));
     assert_eq!(attack(&host, &[cmd("FLUSHALL")]), None);

@@ -132,7 +132,7 @@ fn script_threads(process: u32) -> Vec<std::path::PathBuf> {
 #[cfg(target_os = "linux")]
 #[test]
 fn each_concurrent_long_script_of_a_user_starts_a_thread_up_to_four() {
-    let server = TestServer::new().with_port().start();
+    let server = TestServer::new().with_free_tcp_port().start();
     let threads = || script_threads(server.process_id()).len();
     let mut client = super::service::connect(server.port());
     assert_reply(&mut client, "EVAL 'return 1' 0\r\n", ":1\r\n");

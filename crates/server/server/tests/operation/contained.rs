@@ -173,7 +173,7 @@ fn a_panic_in_a_library_that_loads_off_the_workers_is_contained() {
 
 #[test]
 fn a_panic_in_the_snapshot_of_a_source_leaves_the_old_data() {
-    let source = TestServer::new().with_port().start();
+    let source = TestServer::new().with_free_tcp_port().start();
     run(&mut source.client(), "SET new 1");
     for subject in ["RDB stream", "RDB value", "restore"] {
         let mut it = Planted::start();
@@ -194,7 +194,7 @@ fn a_panic_in_the_snapshot_of_a_source_leaves_the_old_data() {
 
 #[test]
 fn a_panic_undoes_the_transaction_of_a_source() {
-    let source = TestServer::new().with_port().start();
+    let source = TestServer::new().with_free_tcp_port().start();
     let mut it = Planted::start();
     run(&mut it.client, &format!("REPLICAOF 127.0.0.1 {}", source.port()));
     eventually("the link is up", || it.client.info_field("master_link_status") == "up");

@@ -142,7 +142,8 @@ fn a_change_stream_does_not_empty_a_cache() {
 
 #[test]
 fn a_replica_drops_its_old_data_if_the_index_cannot_hold_both() {
-    let source = InProcessServer::start(TestServer::new().with_port().set("durability", "os"));
+    let source =
+        InProcessServer::start(TestServer::new().with_free_tcp_port().set("durability", "os"));
     // Use long values, so that the snapshot is loaded in several batches.
     let mut writer = source.client();
     let value = [7; 4000];

@@ -18,9 +18,9 @@ fn assert_refused(client: &mut Connection, words: &[&str], start: &str) {
 
 #[test]
 fn a_replica_without_its_primary_serves_no_stale_data() {
-    let primary = TestServer::new().with_port().start();
+    let primary = TestServer::new().with_free_tcp_port().start();
     primary.client().call(&[b"SET", b"a", b"1"]);
-    let replica = TestServer::new().with_port().set("replica-serve-stale-data", "no");
+    let replica = TestServer::new().with_free_tcp_port().set("replica-serve-stale-data", "no");
     let replica = replica.set("replicaof", format!("127.0.0.1 {}", primary.port())).start();
     let mut client = replica.client();
     let mut queued = replica.client();

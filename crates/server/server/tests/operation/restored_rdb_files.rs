@@ -218,7 +218,7 @@ fn the_last_file_replaces_later_writes_only_if_it_was_put_back_for_a_redis() {
     let directory = directory_with_fixtures(&[]);
     let path = directory.path();
     let file = directory.path().join("dump.rdb");
-    let server = TestServer::new().with_port().set("dir", path.display()).start();
+    let server = TestServer::new().with_free_tcp_port().set("dir", path.display()).start();
     let url = format!("redis://127.0.0.1:{}/", server.port());
     let mut client = redis::Client::open(url).unwrap().get_connection().unwrap();
     redis::pipe().set("a", 1).cmd("SAVE").set("b", 1).exec(&mut client).unwrap();
@@ -339,7 +339,7 @@ fn refresh_list(server: &TestServer) {
 /// the key `b`.
 fn fetch_between_writes(path: &Path, is_old: bool) -> (TestServer, Vec<u8>) {
     let server = TestServer::new()
-        .with_port()
+        .with_free_tcp_port()
         .set("dir", path.display())
         .set("enable-protected-configs", "yes")
         .start();

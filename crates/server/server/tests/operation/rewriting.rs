@@ -107,7 +107,7 @@ fn after_a_crash_the_store_continues_unless_the_files_were_put_back() {
         let directory = directory_with_fixtures(&[]);
         let path = directory.path();
         let folder = directory.path().join("appendonlydir");
-        let server = TestServer::new().with_port().set("dir", path.display());
+        let server = TestServer::new().with_free_tcp_port().set("dir", path.display());
         let url = format!("redis://127.0.0.1:{}/", server.port());
         let server = server.start();
         let mut client = redis::Client::open(url).unwrap().get_connection().unwrap();

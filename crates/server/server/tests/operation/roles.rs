@@ -10,7 +10,7 @@ use crate::embedded::InProcessServer;
 
 pub fn start_primary() -> InProcessServer {
     // Use a very long ping period, because a ping would advance the replication offsets.
-    let setup = TestServer::new().with_port().set("repl-ping-replica-period", 3000);
+    let setup = TestServer::new().with_free_tcp_port().set("repl-ping-replica-period", 3000);
     InProcessServer::start(setup.set("shutdown-timeout", 3000))
 }
 
@@ -20,7 +20,7 @@ fn address(server: &InProcessServer) -> String {
 
 /// Starts a server configured as a replica of `source`, and waits until it has caught up.
 pub fn start_replica_of(source: &InProcessServer) -> InProcessServer {
-    let setup = TestServer::new().with_port().set("repl-ping-replica-period", 3000);
+    let setup = TestServer::new().with_free_tcp_port().set("repl-ping-replica-period", 3000);
     let replica = InProcessServer::start(setup.set("replicaof", address(source)));
     wait_for_catch_up(&replica, source);
     replica

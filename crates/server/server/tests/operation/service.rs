@@ -71,7 +71,7 @@ impl Service {
     ) -> Result<Service, Error> {
         let with_tls = settings.iter().any(|(name, _)| *name == "tls-cert-file");
         let tls_port = if with_tls { free_port("127.0.0.1") } else { 0 };
-        let setup = setup.unset("unixsocket").with_port().set("tls-port", tls_port);
+        let setup = setup.unset("unixsocket").with_free_tcp_port().set("tls-port", tls_port);
         let setup = setup.set("bind", "127.0.0.1").set("admin-address", "127.0.0.1:0");
         let port = setup.port();
         let mut embedded = InProcessServer::new(setup.set_all(settings));

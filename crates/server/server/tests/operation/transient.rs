@@ -224,10 +224,10 @@ fn a_directory_that_cannot_be_written_fails_only_persistence() {
 #[test]
 fn a_replica_follows_a_primary_in_the_same_directory() {
     let directory = directory_with_fixtures(&[]);
-    let primary = transient(directory.path()).with_port().start();
+    let primary = transient(directory.path()).with_free_tcp_port().start();
     run(&primary, &["SET a 1"]);
     let source = format!("127.0.0.1 {}", primary.port());
-    let replica = transient(directory.path()).with_port().set("replicaof", source).start();
+    let replica = transient(directory.path()).with_free_tcp_port().set("replicaof", source).start();
     run(&primary, &["SET b 1"]);
     eventually("the replica has both keys", || ask(&replica, "DBSIZE") == Reply::Integer(2));
     replica.terminate();

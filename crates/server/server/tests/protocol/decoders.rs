@@ -11,7 +11,9 @@ use aryavarth_testkit::{fuzz_input_count, quick_or_full};
 
 #[test]
 fn bytes_as_requests() {
-    run_with_random_inputs(fuzz_input_count(5000), 200, |bytes| _ = fuzzing::requests(bytes));
+    run_with_random_inputs(fuzz_input_count(5000), 200, |bytes| {
+        _ = fuzzing::fuzz_request_decoder(bytes)
+    });
 }
 
 #[test]
@@ -36,13 +38,13 @@ fn parts_of_requests_in_any_order() {
     ];
     run_with_random_inputs(fuzz_input_count(20_000), 30, |bytes| {
         let text: String = bytes.iter().map(|byte| PARTS[usize::from(byte % 16)]).collect();
-        fuzzing::requests(text.as_bytes());
+        fuzzing::fuzz_request_decoder(text.as_bytes());
     });
 }
 
 #[test]
 fn conversations_of_any_kind() {
-    run_with_random_inputs(fuzz_input_count(400), 600, fuzzing::conversation);
+    run_with_random_inputs(fuzz_input_count(400), 600, fuzzing::fuzz_conversation);
 }
 
 /// Runs a fuzz target on each of its seed files, both unchanged and with random bit flips.
@@ -77,4 +79,4 @@ macro_rules! replayed {
     };
 }
 
-replayed!(aof backup json lua rdb redis_conf replication search sentinel tunnel);
+replayed!(fuzz_aof fuzz_backup fuzz_json fuzz_lua fuzz_rdb_file fuzz_redis_conf fuzz_replication fuzz_search fuzz_sentinel_port fuzz_tunnel);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use aryavarth::Durability;
 
 use super::super::{
-    BindAddress, BindFailurePolicy, Bytes, ClientCertificates, Config, FileMode, LogFormat,
+    BindAddress, BindFailurePolicy, Bytes, ClientCertificatePolicy, Config, FileMode, LogFormat,
     LogLevel, Seconds, SettingOrigin, SizeOrPercent, Switch, TimeSpan, TlsVersion,
 };
 use super::{Scratch, differing, errors_of, from};
@@ -89,7 +89,7 @@ fn a_file_gives_every_kind_of_value() {
     assert_eq!(config.requirepass.reveal(), Some("hunter2"));
     assert_eq!(config.user[1].line, "bob off");
     assert!(matches!(config.user[1].place, SettingOrigin::File { line: 10, column: 41, .. }));
-    assert_eq!(config.tls_auth_clients, ClientCertificates::Optional);
+    assert_eq!(config.tls_auth_clients, ClientCertificatePolicy::Optional);
     assert_eq!(config.tls_protocols, [TlsVersion::V13]);
     assert_eq!(config.auth_timeout, TimeSpan(Duration::from_secs(5)));
     assert_eq!(config.proto_max_bulk_len, Bytes(1 << 30));

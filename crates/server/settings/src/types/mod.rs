@@ -27,7 +27,7 @@ pub use secrets::{AclUserDefinition, Secret};
 pub use shutdown_flags::{ShutdownFlag, ShutdownFlags};
 pub use source::ReplicaOfAddress;
 pub use words::{
-    ChannelsOfNewUsers, ClientCertificates, Compression, ConsoleReach, DisklessLoad, EnabledFor,
-    EvictionPolicy, LogFormat, LogLevel, OnCorruption, OnTimeout, RdbFormat, Reads, ReplicaFormat,
-    ReplicaReads, Routing, Switch, TlsVersion,
+    ClientCertificatePolicy, Compression, ConsoleAccessPolicy, DefaultChannelAccess, DisklessLoad,
+    EnabledFor, EvictionPolicy, LogFormat, LogLevel, OnCorruption, RdbFormat, Reads, ReplicaFormat,
+    ReplicaReads, Routing, SearchTimeoutPolicy, Switch, TlsVersion,
 };

@@ -178,7 +178,7 @@ pub struct TimeSpan(pub Duration);
 
 impl TimeSpan {
     /// Returns the duration, or `None` if it is zero, which disables the setting.
-    pub fn positive_duration(self) -> Option<Duration> {
+    pub fn nonzero_duration(self) -> Option<Duration> {
         Some(self.0).filter(|span| !span.is_zero())
     }
 }

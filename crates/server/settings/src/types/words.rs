@@ -14,7 +14,7 @@ words! {
 
 words! {
     /// Whether clients must present a certificate when they connect with TLS.
-    pub enum ClientCertificates {
+    pub enum ClientCertificatePolicy {
         No = "no",
         /// A certificate is verified if the client presents one.
         Optional = "optional",
@@ -24,7 +24,7 @@ words! {
 
 words! {
     /// Whether a search that times out fails or returns an empty result.
-    pub enum OnTimeout {
+    pub enum SearchTimeoutPolicy {
         Fail = "fail",
         Return = "return",
     }
@@ -97,7 +97,7 @@ words! {
 
 words! {
     /// The Pub/Sub channels that new users may access by default.
-    pub enum ChannelsOfNewUsers {
+    pub enum DefaultChannelAccess {
         All = "allchannels",
         None = "resetchannels",
     }
@@ -105,7 +105,7 @@ words! {
 
 words! {
     /// Who can open the web console.
-    pub enum ConsoleReach {
+    pub enum ConsoleAccessPolicy {
         All = "all",
         Local = "local",
         None = "none",
@@ -200,17 +200,17 @@ macro_rules! kinds_of_words {
 }
 
 kinds_of_words!(
-    ChannelsOfNewUsers,
-    ClientCertificates,
+    DefaultChannelAccess,
+    ClientCertificatePolicy,
     Compression,
-    ConsoleReach,
+    ConsoleAccessPolicy,
     DisklessLoad,
     EnabledFor,
     EvictionPolicy,
     LogLevel,
     LogFormat,
     OnCorruption,
-    OnTimeout,
+    SearchTimeoutPolicy,
     RdbFormat,
     Reads,
     ReplicaFormat,

@@ -32,7 +32,7 @@ impl Context {
             // For `restore`, a "no store" error refers to the backup rather than the destination.
             (_, "restore") => {
                 let advice = "use a directory made by `backup`";
-                return failure.with_default_hint_for(Exit::NoStore, advice);
+                return failure.with_default_hint_if_exit_code(Exit::NoStore, advice);
             }
             (StoreLocation::Server(_), _) | (_, "backups" | "cluster") => return failure,
             (StoreLocation::Directory(directory), _) => directory,
@@ -42,7 +42,8 @@ impl Context {
                 Err(refused) => refused,
                 Ok(()) if self.may_write() => {
                     let set = self.command_line().append_unquoted("set KEY VALUE");
-                    failure.with_default_hint_for(Exit::NoStore, format!("{set} creates one"))
+                    failure
+                        .with_default_hint_if_exit_code(Exit::NoStore, format!("{set} creates one"))
                 }
                 Ok(()) => failure,
             };
@@ -52,7 +53,7 @@ impl Context {
         }
         let advice =
             "if a server uses this store, connect to it: --addr HOST:PORT instead of --dir";
-        failure.with_default_hint_for(Exit::Locked, advice)
+        failure.with_default_hint_if_exit_code(Exit::Locked, advice)
     }
 
     /// Prints a warning if the command uses a store directory while a server is listening at the
@@ -95,7 +96,7 @@ impl Context {
         };
         let line = CommandLine::in_directory("DIR").append_unquoted(arguments);
         let advice = format!("run {line} on the machine of the server");
-        Failure::new(Exit::Usage, message).with_hint_for(Exit::Usage, advice)
+        Failure::new(Exit::Usage, message).with_hint_if_exit_code(Exit::Usage, advice)
     }
 }
 

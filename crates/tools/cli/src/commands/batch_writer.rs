@@ -202,7 +202,7 @@ impl<'a> BatchWriter<'a> {
             self.count(before);
             *self.beyond.get_or_insert(0) += stored - before;
             return Err(if is_unfit {
-                failure.with_default_hint_for(Exit::Refused, SKIP_UNREADABLE_HINT)
+                failure.with_default_hint_if_exit_code(Exit::Refused, SKIP_UNREADABLE_HINT)
             } else {
                 failure
             });
@@ -250,7 +250,7 @@ pub enum OversizedRecord {
 
 impl OversizedRecord {
     /// Returns which size limit the operation's key or value exceeds, or `None` if both fit.
-    pub fn check(operation: &Operation) -> Option<OversizedRecord> {
+    pub fn from_operation(operation: &Operation) -> Option<OversizedRecord> {
         let key = operation.key().len();
         let value = operation.value().len();
         if key > MAX_KEY_LENGTH {

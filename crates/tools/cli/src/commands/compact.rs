@@ -39,5 +39,5 @@ pub fn run(arguments: &CompactArgs, context: &Context, output: &mut Output) -> R
     let message = format!("skipped {}", pluralize(corrupt, "corrupt segment"));
     let verify = context.command_line().append_unquoted("verify");
     let advice = format!("{verify} lists the corrupt places");
-    Err(Failure::new(Exit::Corrupt, message).with_hint_for(Exit::Corrupt, advice))
+    Err(Failure::new(Exit::Corrupt, message).with_hint_if_exit_code(Exit::Corrupt, advice))
 }

@@ -39,7 +39,7 @@ use crate::progress::{Progress, Unit};
 use crate::remote::{
     ChangeTracker, CommandAccess, Endpoint, ExpiryCommand, FetchedKey, KeyFilter, KeyScanner,
     SeenKeys, ServerConnection, ServerKind, catalog, database_size, databases, for_each_leader,
-    search_indexes, visit_records,
+    list_search_index_names, visit_records,
 };
 use crate::store::{IterationControl, Record};
 
@@ -234,7 +234,7 @@ impl Source {
 /// Returns the numbers of the source's non-empty databases, always including database 0.
 fn numbers(link: &mut ServerConnection) -> Result<BTreeSet<u64>> {
     let mut found = databases(link).map_err(|failure| {
-        failure.with_default_hint_for(Exit::Refused, "name the database to copy with --db")
+        failure.with_default_hint_if_exit_code(Exit::Refused, "name the database to copy with --db")
     })?;
     found.insert(0);
     Ok(found)
@@ -247,7 +247,7 @@ fn still_written(name: &str) -> Failure {
 
 fn hinted(failure: Failure) -> Failure {
     let advice = "stop the clients of the source, then copy again to an empty target";
-    failure.with_hint_for(Exit::OutcomeUnknown, advice)
+    failure.with_hint_if_exit_code(Exit::OutcomeUnknown, advice)
 }
 
 struct Copy<'c, 'o> {
@@ -421,7 +421,7 @@ impl Copy<'_, '_> {
         };
         let is_foreign = self.source.copied.as_mut().is_some_and(|copied| !copied.remove(&key));
         let remove = Operation::Remove { key };
-        if is_foreign || OversizedRecord::check(&remove).is_some() {
+        if is_foreign || OversizedRecord::from_operation(&remove).is_some() {
             return Ok(());
         }
         self.rewritten += 1;
@@ -431,7 +431,7 @@ impl Copy<'_, '_> {
     /// Records the search indexes of a Redis source as skipped. The indexes of an Aryavarth source
     /// are copied with its catalog instead.
     fn record_skipped_indexes(&mut self, link: &mut ServerConnection) -> Result<()> {
-        let count = search_indexes(link)?.len() as u64;
+        let count = list_search_index_names(link)?.len() as u64;
         if count == 0 || ServerKind::from_info(&link.info("default")?) != ServerKind::Redis {
             return Ok(());
         }

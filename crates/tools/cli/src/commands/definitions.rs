@@ -78,11 +78,11 @@ impl DefinitionImporter {
                 }
             },
         };
-        self.warn(entry, why);
+        self.warn_skipped(entry, why);
         Ok(false)
     }
 
-    pub fn warn(&self, entry: &CatalogEntry, reason: &str) {
+    pub fn warn_skipped(&self, entry: &CatalogEntry, reason: &str) {
         warn(self.style, Exit::Input, &format!("skipped {}: {reason}", display_name(entry)));
     }
 }

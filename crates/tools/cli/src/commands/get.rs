@@ -42,7 +42,7 @@ fn refuse_collection(record: &Record) -> Result<()> {
     let text =
         format!("{} has a value of type {name}, not a string", format_key_for_message(&record.key));
     let advice = "add --json to print it";
-    Err(Failure::new(Exit::Input, text).with_hint_for(Exit::Input, advice))
+    Err(Failure::new(Exit::Input, text).with_hint_if_exit_code(Exit::Input, advice))
 }
 
 fn save(record: &Record, place: &FileArg, output: &mut Output) -> Result<()> {

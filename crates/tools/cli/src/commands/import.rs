@@ -95,7 +95,7 @@ fn from_file(
 /// Reports the records that were skipped because the server rejected them.
 fn report_refused(filler: &BatchWriter<'_>, unreadable: &mut UnreadableKeys) -> Result<()> {
     filler.reasons.iter().try_for_each(|reason| match reason {
-        Failure::Reported { message, .. } => unreadable.skip(message),
+        Failure::Reported { message, .. } => unreadable.skip_or_fail(message),
         Failure::Shown { .. } | Failure::ReaderGone => Ok(()),
     })
 }
@@ -119,7 +119,7 @@ fn refuse_directory(place: &FileArg, context: &Context) -> Result<()> {
     } else {
         return Err(Failure::new(Exit::Input, format!("{shown} is a directory, not a file")));
     };
-    Err(Failure::new(Exit::Input, text).with_hint_for(Exit::Input, advice))
+    Err(Failure::new(Exit::Input, text).with_hint_if_exit_code(Exit::Input, advice))
 }
 
 /// Fails with [`Exit::Usage`] if options were given that apply only to imports from Redis.
@@ -168,7 +168,7 @@ fn refuse_foreign(
     };
     let text = format!("{} {what}, not lines of text", path.display());
     let advice = format!("{advice}; --format lines stores each line as a value");
-    Err(Failure::new(Exit::Input, text).with_hint_for(Exit::Input, advice))
+    Err(Failure::new(Exit::Input, text).with_hint_if_exit_code(Exit::Input, advice))
 }
 
 /// The reason why an import stopped reading its input early.
@@ -205,7 +205,7 @@ fn lines(
             // A line that exceeds the maximum length cannot be skipped, because its unread part
             // would be parsed as the next line.
             Err(detail) if unreadable.may_skip() && line.len() < MAX_LINE_LENGTH => {
-                unreadable.skip(&format!("{name}:{number}: {detail}"))?;
+                unreadable.skip_or_fail(&format!("{name}:{number}: {detail}"))?;
                 None
             }
             Err(detail) => return Err(Stop::BadLine(format!("{name}:{number}: {detail}"))),
@@ -241,7 +241,7 @@ fn read(
     let line = if number == 1 { format.strip_bom(line) } else { line };
     let item = format.parse(line, number)?;
     if let Some(ParsedLine::Record(_, operation)) = &item
-        && let Some(unfit) = OversizedRecord::check(operation)
+        && let Some(unfit) = OversizedRecord::from_operation(operation)
     {
         return Err(unfit.error_message());
     }
@@ -274,7 +274,7 @@ fn finish(filler: &mut BatchWriter<'_>, read: std::result::Result<(), Stop>) -> 
             let Err(Stop::BadLine(message)) = read else { return Ok(()) };
             let message = format!("{message}; stored before this line: {stored}");
             Err(Failure::new(Exit::Input, message)
-                .with_hint_for(Exit::Input, unreadable::SKIP_UNREADABLE_HINT))
+                .with_hint_if_exit_code(Exit::Input, unreadable::SKIP_UNREADABLE_HINT))
         }
     }
 }

@@ -203,16 +203,16 @@ fn resolve(
 
 fn line(record: &LogRecord, view: View, content: Content) -> Line<'_> {
     let shown = match &record.operation {
-        LogOperation::Set { key, value } if content == Content::Unknown => {
-            Shown::Key(JsonRecord::set_without_value(key, (record.tag, value), record.expires_at))
-        }
+        LogOperation::Set { key, value } if content == Content::Unknown => Shown::Key(
+            JsonRecord::new_set_record_without_value(key, (record.tag, value), record.expires_at),
+        ),
         LogOperation::Set { key, value } => {
             let deadline = types::key_deadline(record.tag, value, record.expires_at);
-            Shown::Key(JsonRecord::set(key, (record.tag, value), deadline))
+            Shown::Key(JsonRecord::for_set(key, (record.tag, value), deadline))
         }
-        LogOperation::Remove { key } => Shown::Key(JsonRecord::remove(key)),
+        LogOperation::Remove { key } => Shown::Key(JsonRecord::new_remove_record(key)),
         LogOperation::Deadline { key, .. } => {
-            Shown::Key(JsonRecord::set_expiry(key, record.tag, record.expires_at))
+            Shown::Key(JsonRecord::new_deadline_record(key, record.tag, record.expires_at))
         }
         operation => Shown::Replicated(JsonReplicated::of(operation)),
     };

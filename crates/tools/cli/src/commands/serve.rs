@@ -56,5 +56,5 @@ pub fn server_launch_error(error: &io::Error) -> Failure {
     );
     let advice = "in a checkout of Aryavarth, `cargo build --release -p aryavarth-server` builds it and `cargo install \
                   --path crates/server/server` installs it";
-    Failure::new(Exit::Io, message).with_hint_for(Exit::Io, advice)
+    Failure::new(Exit::Io, message).with_hint_if_exit_code(Exit::Io, advice)
 }

@@ -47,7 +47,7 @@ impl SkipReport {
         operation: Operation,
         filler: &mut BatchWriter<'_>,
     ) -> Result<()> {
-        match OversizedRecord::check(&operation) {
+        match OversizedRecord::from_operation(&operation) {
             Some(unfit @ OversizedRecord::Key(_)) => {
                 self.keys_too_long += 1;
                 self.too_long.push(format!(
@@ -80,7 +80,7 @@ impl SkipReport {
             Ok(true) => return Ok(()),
             Ok(false) => {}
             Err(Failure::Reported { exit: Exit::Refused | Exit::Usage, message, .. }) => {
-                definitions.warn(entry, &message)
+                definitions.warn_skipped(entry, &message)
             }
             Err(failure) => return Err(failure),
         }
@@ -173,9 +173,8 @@ impl SkipReport {
             return Err(Failure::new(Exit::Input, message));
         }
         if (self.refused > 0 || !self.too_long.is_empty()) && !arguments.skip_unreadable {
-            return Err(
-                Failure::new(Exit::Input, message).with_hint_for(Exit::Input, SKIP_UNREADABLE_HINT)
-            );
+            return Err(Failure::new(Exit::Input, message)
+                .with_hint_if_exit_code(Exit::Input, SKIP_UNREADABLE_HINT));
         }
         warn(style, Exit::Input, &message);
         Ok(())

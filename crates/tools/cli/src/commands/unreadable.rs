@@ -51,11 +51,11 @@ impl UnreadableKeys {
 
     /// Skips an unreadable key with the warning `message`, or fails with [`Exit::Input`] if
     /// skipping is not allowed.
-    pub fn skip(&mut self, message: &str) -> Result<()> {
+    pub fn skip_or_fail(&mut self, message: &str) -> Result<()> {
         match self.action {
             Action::Fail => {
                 return Err(Failure::new(Exit::Input, message)
-                    .with_hint_for(Exit::Input, SKIP_UNREADABLE_HINT));
+                    .with_hint_if_exit_code(Exit::Input, SKIP_UNREADABLE_HINT));
             }
             Action::Warn(style) => warn(style, Exit::Input, &format!("skipped: {message}")),
             Action::Ignore => {}
@@ -64,7 +64,7 @@ impl UnreadableKeys {
         Ok(())
     }
 
-    /// [Skips](UnreadableKeys::skip) the key if `error` is an [`InvalidKey`]. Otherwise fails with
+    /// [Skips](UnreadableKeys::skip_or_fail) the key if `error` is an [`InvalidKey`]. Otherwise fails with
     /// the result of `convert`.
     pub fn skip_invalid(
         &mut self,
@@ -72,7 +72,7 @@ impl UnreadableKeys {
         convert: impl FnOnce(io::Error) -> Failure,
     ) -> Result<()> {
         match error.downcast::<InvalidKey>() {
-            Ok(key) => self.skip(&key.to_string()),
+            Ok(key) => self.skip_or_fail(&key.to_string()),
             Err(other) => Err(convert(other)),
         }
     }

@@ -40,7 +40,10 @@ pub fn run(context: &Context, output: &mut Output) -> Result<()> {
     })?;
     drop(progress);
     let (inconsistent, advice) = match report.corruption.is_empty() {
-        true => (collections::check(context, directory)?, collections::ADVICE.to_owned()),
+        true => (
+            collections::find_inconsistent_collections(context, directory)?,
+            collections::ADVICE.to_owned(),
+        ),
         false => (Vec::new(), advice(&report.corruption, context)),
     };
     let segments = report.segments;
@@ -90,7 +93,7 @@ fn show_result(checked: &Checked, advice: &str, output: &mut Output) -> Result<(
                 Exit::Corrupt,
                 format!("found {}", pluralize(places, "corrupt place")),
             );
-            Err(failure.with_hint_for(Exit::Corrupt, advice))
+            Err(failure.with_hint_if_exit_code(Exit::Corrupt, advice))
         }
     }
 }

@@ -65,18 +65,18 @@ pub struct JsonRecord<'a> {
 }
 
 impl<'a> JsonRecord<'a> {
-    pub fn set(
+    pub fn for_set(
         key: &'a [u8],
         (tag, value): (ValueTag, &'a [u8]),
         expires_at: Option<UnixMillis>,
     ) -> JsonRecord<'a> {
-        let set = JsonRecord::set_without_value(key, (tag, value), expires_at);
+        let set = JsonRecord::new_set_record_without_value(key, (tag, value), expires_at);
         let (value, value_base64) = value_to_json_fields(tag, value);
         JsonRecord { value, value_base64, ..set }
     }
 
     /// Builds a `Set` record with no value, for a large collection whose elements no longer exist.
-    pub fn set_without_value(
+    pub fn new_set_record_without_value(
         key: &'a [u8],
         (tag, prefix): (ValueTag, &[u8]),
         expires_at: Option<UnixMillis>,
@@ -84,23 +84,23 @@ impl<'a> JsonRecord<'a> {
         JsonRecord {
             cmd: "Set",
             value_type: type_name(tag, prefix),
-            ..JsonRecord::set_expiry(key, tag, expires_at)
+            ..JsonRecord::new_deadline_record(key, tag, expires_at)
         }
     }
 
     /// Builds a `Deadline` record, which changes or clears a key's expiry without changing its
     /// value.
-    pub fn set_expiry(
+    pub fn new_deadline_record(
         key: &'a [u8],
         tag: ValueTag,
         expires_at: Option<UnixMillis>,
     ) -> JsonRecord<'a> {
         let value_type = type_name(tag, &[]);
         let expires_at = expires_at.map(|at| at.0);
-        JsonRecord { cmd: "Deadline", value_type, expires_at, ..JsonRecord::remove(key) }
+        JsonRecord { cmd: "Deadline", value_type, expires_at, ..JsonRecord::new_remove_record(key) }
     }
 
-    pub fn remove(key: &'a [u8]) -> JsonRecord<'a> {
+    pub fn new_remove_record(key: &'a [u8]) -> JsonRecord<'a> {
         let (key, key_base64) = text_or_base64(key);
         JsonRecord {
             cmd: "Remove",
@@ -116,7 +116,7 @@ impl<'a> JsonRecord<'a> {
 }
 
 pub fn write(database: u64, record: &Record, line: &mut Vec<u8>) {
-    let json = JsonRecord::set(&record.key, (record.tag, &record.value), record.expires_at);
+    let json = JsonRecord::for_set(&record.key, (record.tag, &record.value), record.expires_at);
     let json = JsonRecord { db: (database > 0).then_some(database), ..json };
     serde_json::to_writer(line, &json).expect("a record is always JSON");
 }
@@ -166,11 +166,11 @@ impl Word {
 pub fn write_catalog_entry(entry: &CatalogEntry, line: &mut Vec<u8>) {
     let written = match entry {
         CatalogEntry::Library(code) => {
-            let json = JsonRecord::set(b"", (ValueTag::PLAIN, code), None);
+            let json = JsonRecord::for_set(b"", (ValueTag::PLAIN, code), None);
             serde_json::to_writer(&mut *line, &JsonRecord { cmd: "Function", key: None, ..json })
         }
         CatalogEntry::Index(index) => {
-            let record = JsonRecord { cmd: "Index", ..JsonRecord::remove(&index.name) };
+            let record = JsonRecord { cmd: "Index", ..JsonRecord::new_remove_record(&index.name) };
             let value = JsonIndex {
                 aliases: index.aliases.iter().map(|it| Word::of(it)).collect(),
                 arguments: index.words.iter().map(|it| Word::of(it)).collect(),

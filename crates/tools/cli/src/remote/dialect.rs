@@ -97,7 +97,7 @@ fn without_reply(
         };
     match effect {
         CommandAccess::Reads if may_need_tls => Failure::new(Exit::Unreachable, message)
-            .with_hint_for(Exit::Unreachable, endpoint.enable_tls_hint()),
+            .with_hint_if_exit_code(Exit::Unreachable, endpoint.enable_tls_hint()),
         CommandAccess::Reads => Failure::new(Exit::Unreachable, message),
         CommandAccess::Writes => Failure::new(
             Exit::OutcomeUnknown,
@@ -129,7 +129,7 @@ fn without_handshake(endpoint: &Endpoint, error: &io::Error) -> Failure {
     };
     let cause = error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>());
     let advice = match cause {
-        None | Some(rustls::Error::InvalidMessage(_)) => endpoint.disable_tls_hint(),
+        None | Some(rustls::Error::InvalidMessage(_)) => endpoint.hint_to_disable_tls(),
         // Match on the message text, because `rustls` has no error variant for this case.
         Some(rustls::Error::InvalidCertificate(_)) if detail.contains("CaUsedAsEndEntity") => {
             "the server's certificate is that of an authority, as `openssl req -x509` makes it by \
@@ -138,5 +138,5 @@ fn without_handshake(endpoint: &Endpoint, error: &io::Error) -> Failure {
         Some(_) => "name the authority that signed the server's certificate with --cacert",
     };
     let message = format!("TLS handshake with {} failed: {detail}", endpoint.address);
-    Failure::new(Exit::Unreachable, message).with_hint_for(Exit::Unreachable, advice)
+    Failure::new(Exit::Unreachable, message).with_hint_if_exit_code(Exit::Unreachable, advice)
 }

@@ -182,7 +182,7 @@ impl Endpoint {
     }
 
     /// Returns the hint for a TLS connection to a server that does not appear to use TLS.
-    pub fn disable_tls_hint(&self) -> &'static str {
+    pub fn hint_to_disable_tls(&self) -> &'static str {
         if self.address.wants_tls {
             "if the server does not use TLS at this port, write redis:// in the URL"
         } else {

@@ -125,7 +125,7 @@ impl RemoteIngest {
 
     /// Reads the replies to a transaction: one for each operation.
     fn executed(&mut self, operations: &[Operation]) -> Result<Vec<Value>> {
-        if let Err(refused) = self.link.read_ok_reply(CommandAccess::Writes) {
+        if let Err(refused) = self.link.read_successful_reply(CommandAccess::Writes) {
             // Give up on the connection, because the unread replies would be attributed to later
             // batches.
             (self.broken, self.silent) = (true, true);

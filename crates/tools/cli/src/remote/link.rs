@@ -187,7 +187,7 @@ impl ServerConnection {
         self.send(&greeting)
             .map_err(|broken| self.connection_lost_error(&broken, CommandAccess::Reads))?;
         for _ in &steps {
-            self.read_ok_reply(CommandAccess::Reads)?;
+            self.read_successful_reply(CommandAccess::Reads)?;
         }
         let mut refused = None;
         for _ in introductions {
@@ -337,7 +337,7 @@ impl ServerConnection {
     }
 
     /// Reads the next reply, converting an error reply to a failure.
-    pub fn read_ok_reply(&mut self, access: CommandAccess) -> Result<Value> {
+    pub fn read_successful_reply(&mut self, access: CommandAccess) -> Result<Value> {
         match self.read_reply(access)? {
             Value::Error(error) => Err(failure_from_reply(&error, &self.endpoint)),
             value => Ok(value),

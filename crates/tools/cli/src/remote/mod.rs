@@ -45,4 +45,4 @@ pub use link::{CommandAccess, ServerConnection};
 pub use records::{FetchedKey, visit_records};
 pub use replies::{failure_from_reply, unexpected_reply_error};
 pub use scan::{ExpiryCommand, KeyFilter, KeyScanner, SeenKeys, now};
-pub use store::{RemoteStore, database_size, search_indexes};
+pub use store::{RemoteStore, database_size, list_search_index_names};

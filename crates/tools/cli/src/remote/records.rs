@@ -112,7 +112,7 @@ fn survey(link: &mut ServerConnection, keys: Vec<Vec<u8>>) -> Result<Survey> {
     let mut others = Vec::new();
     let mut vanished = Vec::new();
     for key in keys {
-        let reply = link.read_ok_reply(CommandAccess::Reads)?;
+        let reply = link.read_successful_reply(CommandAccess::Reads)?;
         let kind = expect_bytes("TYPE", reply, link.name())?.unwrap_or_default();
         // `STRLEN` returns an error for non-string values, which can be ignored because the type is
         // already known.

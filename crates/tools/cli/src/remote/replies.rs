@@ -29,12 +29,12 @@ pub fn failure_from_reply(error: &ErrorReply, endpoint: &Endpoint) -> Failure {
     };
     let failure = Failure::new(exit, format!("{} refused: {error}", endpoint.address));
     match error.kind() {
-        ErrorKind::NoAuth => failure.with_hint_for(Exit::Refused, endpoint.login_hint()),
-        ErrorKind::Moved => failure.with_hint_for(Exit::Unreachable, "the leader has changed meanwhile: try again"),
+        ErrorKind::NoAuth => failure.with_hint_if_exit_code(Exit::Refused, endpoint.login_hint()),
+        ErrorKind::Moved => failure.with_hint_if_exit_code(Exit::Unreachable, "the leader has changed meanwhile: try again"),
         ErrorKind::WrongType => {
-            failure.with_hint_for(Exit::Input, "the value is not a string; `get --json` prints it")
+            failure.with_hint_if_exit_code(Exit::Input, "the value is not a string; `get --json` prints it")
         }
-        _ if error.reason() == ErrorReason::RequestTooLarge => failure.with_hint_for(
+        _ if error.reason() == ErrorReason::RequestTooLarge => failure.with_hint_if_exit_code(
             Exit::Refused,
             "the request exceeds proto-max-bulk-len or max-arguments of the server: raise that setting",
         ),

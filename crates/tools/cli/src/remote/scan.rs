@@ -196,7 +196,7 @@ pub fn read_expiry(
     asked: UnixMillis,
 ) -> Result<KeyExpiry> {
     let Some(times) = times else { return Ok(KeyExpiry::Ever) };
-    let reply = link.read_ok_reply(CommandAccess::Reads)?;
+    let reply = link.read_successful_reply(CommandAccess::Reads)?;
     times.parse_expiry(&reply, asked, link.name())
 }
 

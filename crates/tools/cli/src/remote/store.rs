@@ -313,6 +313,6 @@ fn list_keys(
 
 /// Returns the names of the server's search indexes. The list is empty if the server lacks search
 /// or refuses to list them.
-pub fn search_indexes(link: &mut ServerConnection) -> Result<Vec<Vec<u8>>> {
+pub fn list_search_index_names(link: &mut ServerConnection) -> Result<Vec<Vec<u8>>> {
     Ok(SearchIndex::parse_index_names(&link.try_query(&cmd("FT._LIST"), CommandAccess::Reads)?))
 }

@@ -252,7 +252,7 @@ fn is_ready(session: &mut Session, printer: &mut Printer<'_>) -> Result<bool> {
     let connected = session.connect();
     let is_connected = report_connection(session, connected, printer)?;
     if is_connected {
-        printer.print_notice(&format!("Connected to {} again.", session.name()))?;
+        printer.print_notice(&format!("Connected to {} again.", session.server_name()))?;
     }
     if was_in_transaction {
         printer.print_notice(

@@ -93,7 +93,7 @@ impl Session {
     }
 
     /// Returns the server's name for use in messages.
-    pub fn name(&self) -> String {
+    pub fn server_name(&self) -> String {
         self.endpoint.address.to_string()
     }
 

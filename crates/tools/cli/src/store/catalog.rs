@@ -25,7 +25,7 @@ pub fn catalog_entries(stored: Option<Vec<u8>>) -> Result<Vec<CatalogEntry>> {
 }
 
 /// Fails with [`Exit::Input`] if the entry is an index definition that a server would reject.
-pub fn check_index(entry: &CatalogEntry) -> Result<()> {
+pub fn validate_index_definition(entry: &CatalogEntry) -> Result<()> {
     let CatalogEntry::Index(index) = entry else { return Ok(()) };
     IndexDefinition::from_entry(index).map(drop).map_err(|error| {
         let name = index.name.escape_ascii();
@@ -42,7 +42,7 @@ pub(super) fn add(
     entry: &CatalogEntry,
     if_exists: ConflictPolicy,
 ) -> Result<AddEntryOutcome> {
-    check_index(entry)?;
+    validate_index_definition(entry)?;
     let mut entries = catalog_entries(store.get(FUNCTIONS)?)?;
     let has_name =
         |it: &CatalogEntry| it.is_index() == entry.is_index() && it.name() == entry.name();

@@ -83,7 +83,7 @@ pub fn failure_from_dump_error(error: io::Error) -> Failure {
         Ok(error) => error.into(),
         Err(error) if error.kind() == ErrorKind::FileTooLarge => {
             let advice = "`export FILE.rdb` and `backup` write values of any length";
-            Failure::new(Exit::Input, error.to_string()).with_hint_for(Exit::Input, advice)
+            Failure::new(Exit::Input, error.to_string()).with_hint_if_exit_code(Exit::Input, advice)
         }
         Err(error) => Failure::new(Exit::Corrupt, error.to_string()),
     }

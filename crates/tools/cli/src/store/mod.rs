@@ -17,7 +17,7 @@ use aryavarth::{
 use aryavarth_topology::reserved::{FUNCTIONS, is_reserved};
 use aryavarth_types::types;
 
-pub use catalog::{AddEntryOutcome, catalog_entries, check_index};
+pub use catalog::{AddEntryOutcome, catalog_entries, validate_index_definition};
 pub use directory::{
     Directory, check_no_interrupted_restore, invalidate_change_stream, missing_keyspace_error,
     saved_topology,

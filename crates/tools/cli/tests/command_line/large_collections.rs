@@ -16,7 +16,7 @@ use crate::TestDir;
 
 /// Creates a store containing the hash `user` and the list `queue`, in the layout that a server
 /// uses for large collections.
-pub fn create(directory: &Path) {
+pub fn create_store_with_collections(directory: &Path) {
     let store = KvStore::open(directory).unwrap();
     store.keyspace_with_number(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered()).unwrap();
     let fields = [("name", "john"), ("city", "pune")];

@@ -22,14 +22,16 @@ use std::process::{Command, Stdio};
 #[test]
 fn scripts_print_what_they_say() {
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/scripts");
-    aryavarth_testkit::golden::check(&scripts, run);
+    aryavarth_testkit::golden::check_golden_scripts(&scripts, run);
 }
 
 /// Runs a script and returns its text with the actual output of each command.
 fn run(script: &str) -> String {
     let directory = tempfile::tempdir().unwrap();
     if script.contains("server.store") {
-        crate::large_collections::create(&directory.path().join("server.store"));
+        crate::large_collections::create_store_with_collections(
+            &directory.path().join("server.store"),
+        );
     }
     let links = tempfile::tempdir().unwrap();
     for name in ["redis-cli", "valkey-cli"] {

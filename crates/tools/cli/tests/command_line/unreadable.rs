@@ -8,7 +8,7 @@ use aryavarth_backup::{
 use aryavarth_resp::{Command, cmd};
 use aryavarth_testkit::{Connection, Reply};
 use aryavarth_topology::{ChangeStreamPosition, sealed};
-use aryavarth_types::listpack::{self, Item};
+use aryavarth_types::listpack::{self, ListpackItem};
 use aryavarth_types::rdb;
 use aryavarth_types::types::{self, ValueType};
 use predicates::Predicate;
@@ -24,7 +24,7 @@ const SKIP: &str = "--skip-unreadable";
 fn stream_without_fields() -> Vec<u8> {
     let numbers = |numbers: &[u64]| numbers.iter().flat_map(|it| it.to_le_bytes()).collect();
     let mut block = listpack::new_empty();
-    listpack::append(&mut block, [1, 0, 0, 0, 2, 0, 0, 3].map(Item::Integer));
+    listpack::append(&mut block, [1, 0, 0, 0, 2, 0, 0, 3].map(ListpackItem::Integer));
     [numbers(&[5, 0, 0, 0, 1]), listpack::EMPTY.to_vec(), numbers(&[5, 0]), block].concat()
 }
 

@@ -61,7 +61,7 @@ pub fn check_offline_write(
 fn refusal(problem: &str, advice: String) -> Failure {
     let text =
         format!("{problem}, so the next startup might discard this write; nothing was changed");
-    Failure::new(Exit::Refused, text).with_hint_for(Exit::Refused, advice)
+    Failure::new(Exit::Refused, text).with_hint_if_exit_code(Exit::Refused, advice)
 }
 
 /// The Redis files in a directory that a server might load.

@@ -136,7 +136,7 @@ impl Replica {
 
     /// Checks that a recovered log contains everything that was durable, and that no truncated
     /// entry has reappeared.
-    pub(super) fn check_recovered(&self, recovered: &LogView, reporter: &Reporter<'_>) {
+    pub(super) fn check_recovered_log(&self, recovered: &LogView, reporter: &Reporter<'_>) {
         if recovered.vote.map(|vote| vote.term) < self.durable.vote.map(|vote| vote.term) {
             let then = self.durable.vote;
             let now = recovered.vote;

@@ -53,7 +53,7 @@ impl ShardModel {
     }
 
     /// Checks that no entry after a split writes to the hash slots that moved to the new shard.
-    pub(super) fn check_slots(
+    pub(super) fn check_no_writes_to_moved_slots(
         &mut self,
         node: NodeId,
         seen: &EntrySummary,
@@ -236,7 +236,7 @@ impl ShardModel {
             }
         }
         let replica = self.replicas.entry(node).or_default();
-        replica.check_recovered(&live, reporter);
+        replica.check_recovered_log(&live, reporter);
         replica.live = live;
         replica.acted = committed.map_or(0, |id| id.index.0 + 1);
         match recovered_log.durability {

@@ -31,7 +31,7 @@ impl Scene {
     }
 
     fn thaw(&self) {
-        self.machines.iter().for_each(|machine| self.cluster.freeze(*machine, None));
+        self.machines.iter().for_each(|machine| self.cluster.set_frozen_activity(*machine, None));
         self.heal();
         self.assert_writes(&self.machines);
     }
@@ -53,7 +53,7 @@ fn a_stalled_leader_is_replaced_whether_or_not_clients_write() {
         {
             eprintln!("{mode:?}, {activity:?}, writes: {has_writes}");
             let victim = scene.leader(SHARD);
-            scene.cluster.freeze(victim, Some(activity));
+            scene.cluster.set_frozen_activity(victim, Some(activity));
             let _waiting = has_writes.then(|| scene.write(victim));
             scene.cluster.wait(6 * SECOND);
             assert_ne!(scene.leader(SHARD), victim);
@@ -71,7 +71,7 @@ fn a_stalled_follower_gets_leadership_neither_by_a_pin_nor_by_an_election() {
     for mode in [Mode::Sharded, Mode::Replicated] {
         let mut scene = Scene::new(mode, 3, SECOND);
         let victim = scene.others(scene.leader(SHARD))[0];
-        scene.cluster.freeze(victim, Some(Activity::Worker));
+        scene.cluster.set_frozen_activity(victim, Some(Activity::Worker));
         scene.cluster.wait(5 * SECOND);
         scene.assert_stall_is_reported(victim, Activity::Worker);
         let term = scene.term(victim);
@@ -99,7 +99,7 @@ fn a_stalled_node_passes_on_entries_that_only_it_has() {
     let leader = scene.leader(SHARD);
     let [stalled, outdated] = scene.others(leader)[..] else { unreachable!() };
     scene.cluster.crash(outdated, CrashPlan::KillProcess);
-    scene.cluster.freeze(stalled, Some(Activity::Worker));
+    scene.cluster.set_frozen_activity(stalled, Some(Activity::Worker));
     scene.cluster.wait(5 * SECOND);
     assert_eq!(scene.reply(&scene.send(leader, "SET last 1")), "OK\n");
     scene.cluster.crash(leader, CrashPlan::KillProcess);
@@ -114,7 +114,10 @@ fn the_leader_stays_if_all_disks_hang_and_the_status_is_down() {
     let scene = Scene::new(Mode::Replicated, 3, SECOND);
     let leader = scene.leader(SHARD);
     let term = scene.term(leader);
-    scene.machines.iter().for_each(|it| scene.cluster.freeze(*it, Some(Activity::Disk)));
+    scene
+        .machines
+        .iter()
+        .for_each(|it| scene.cluster.set_frozen_activity(*it, Some(Activity::Disk)));
     scene.cluster.wait(20 * SECOND);
     assert_eq!((scene.leader(SHARD), scene.term(leader)), (leader, term));
     assert_eq!(scene.reply(&scene.send(leader, "EXISTS key")), "(integer) 0\n");
@@ -131,10 +134,10 @@ fn neither_a_short_hang_nor_a_pause_of_the_process_is_a_stall() {
     let leader = scene.leader(SHARD);
     let term = scene.term(leader);
     for activity in ACTIVITIES {
-        scene.cluster.freeze(leader, Some(activity));
+        scene.cluster.set_frozen_activity(leader, Some(activity));
         let waiting = scene.write(leader);
         scene.cluster.wait(2 * SECOND);
-        scene.cluster.freeze(leader, None);
+        scene.cluster.set_frozen_activity(leader, None);
         assert_eq!(scene.reply(&waiting), "OK\n");
         scene.cluster.wait(SECOND);
     }

@@ -27,7 +27,7 @@ impl<'h> ListHistory<'h> {
 
     /// Records a read. This must be called in step order, after the reader's earlier appends and
     /// before its later ones.
-    pub fn read(&mut self, reader: usize, values: &'h [u64]) -> Result<(), IndexedAnomaly> {
+    pub fn record_read(&mut self, reader: usize, values: &'h [u64]) -> Result<(), IndexedAnomaly> {
         let own = self.appends.get(&reader).map_or(&[][..], Vec::as_slice);
         let seen =
             values.strip_suffix(own).ok_or_else(|| (AnomalyKind::InternalRead, vec![reader]))?;

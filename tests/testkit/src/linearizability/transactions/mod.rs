@@ -117,7 +117,7 @@ fn find<Key: Ord>(history: &[Transaction<Key>]) -> Result<(), IndexedAnomaly> {
                     lists.entry(key).or_default().append(place, *value)
                 }
                 (Step::Read(key, values), Outcome::Committed(_)) => {
-                    lists.entry(key).or_default().read(place, values)?;
+                    lists.entry(key).or_default().record_read(place, values)?;
                 }
                 (Step::Read(..), _) => {}
             }

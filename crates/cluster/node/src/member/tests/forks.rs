@@ -218,7 +218,7 @@ fn an_interrupted_fork_is_completed_by_repeating_it() {
     let copies = || snapshots.iter().map(TestNode::clone_with_new_addresses).collect::<Vec<_>>();
     let complete = copies();
     fork_all(&complete).unwrap();
-    for (victim, calls) in complete.iter().map(|place| place.disk.calls()).enumerate() {
+    for (victim, calls) in complete.iter().map(|place| place.disk.device_call_count()).enumerate() {
         // Crash only during the final disk calls, which rewrite the directory. The earlier calls
         // just open its store.
         for call in (calls.saturating_sub(60)..calls).step_by(7) {

@@ -12,7 +12,7 @@ use super::harness::{
 };
 use super::world::TestSimulation;
 use crate::context::NodeContext;
-use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreContent};
+use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreReplicaStatus};
 use crate::member::Member;
 use crate::member::founding::FIRST_NODE_ID;
 use crate::{Host, StartupMode};
@@ -63,7 +63,7 @@ fn begin(place: &TestNode, until: Interrupted) {
         cluster: CLUSTER,
         node: FIRST_NODE_ID,
         shards,
-        replicas: StoreContent::Replicas,
+        replicas: StoreReplicaStatus::Replicas,
     };
     let noted = IdentityFile { phase, ..identity_file };
     let machine = place.world.new_host();

@@ -63,8 +63,8 @@ impl Host for FakeHost {
         None
     }
 
-    fn search_state(&self) -> crate::SearchState {
-        crate::SearchState::Ready
+    fn search_state(&self) -> crate::SearchReadiness {
+        crate::SearchReadiness::Ready
     }
 
     fn watchdog(&self) -> Arc<Watchdog> {
@@ -175,7 +175,7 @@ impl<'w> TestNode<'w> {
     }
 
     pub fn data_dir(&self) -> DataDir {
-        DataDir::on_disk(Arc::new(self.disk.clone()), DIRECTORY)
+        DataDir::with_disk(Arc::new(self.disk.clone()), DIRECTORY)
     }
 
     pub fn store_options(&self) -> Options {

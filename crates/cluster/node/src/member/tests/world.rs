@@ -55,7 +55,7 @@ pub struct TestSimulation {
 
 impl TestSimulation {
     pub fn new() -> TestSimulation {
-        aryavarth_testkit::exit_on_panic_if(|| tokio::task::try_id().is_some());
+        aryavarth_testkit::exit_on_panic_in_server_code(|| tokio::task::try_id().is_some());
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
         let runtime = runtime.unwrap();
         let host = runtime.block_on(async { Host::new(0, 100 * TIMEOUT, 1_000_000, PACE) });

@@ -154,7 +154,7 @@ impl Group {
             claim => claim,
         };
         let store = &*self.0.store;
-        let fits_here = |bytes| required_space(bytes) <= store.room().now(own_claim);
+        let fits_here = |bytes| required_space(bytes) <= store.room().available_now(own_claim);
         let fits_majority =
             |bytes| is_small(bytes) || self.majority_has_room(claim, required_space(bytes));
         let (reservation, pending) = self.0.admission.reserve(bytes);
@@ -299,14 +299,14 @@ impl Group {
 
     /// Returns whether this replica is receiving a snapshot from its leader.
     pub fn is_receiving_snapshot(&self) -> bool {
-        self.0.gate.snapshot_count().is_none()
+        self.0.gate.received_snapshot_count().is_none()
     }
 
     /// Returns the number of snapshots received since the group started, or `None` if one is being
     /// received or the replica has stopped. After a snapshot, recent keys may be missing until the
     /// subsequent entries have been applied.
     pub fn snapshot_count(&self) -> Option<u64> {
-        self.0.gate.snapshot_count().filter(|_| !self.0.gate.is_sealed())
+        self.0.gate.received_snapshot_count().filter(|_| !self.0.gate.is_sealed())
     }
 
     /// Returns the index of the oldest entry that some member may still need to receive from the

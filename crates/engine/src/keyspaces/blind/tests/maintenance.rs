@@ -50,7 +50,7 @@ fn sets_are_blind_until_a_rewrite_reaches_their_records() {
     rewriting.advance_to(MIN_CHUNK_BYTES).unwrap();
     disk.evict_pages();
     assert_eq!(([0, 450, 899].map(needs_disk), displaced(&store)), ([true, true, false], 1));
-    rewriting.advance_to(first.end()).unwrap();
+    rewriting.advance_to(first.end_offset()).unwrap();
     assert_eq!(displaced(&store), 0);
 }
 

@@ -233,7 +233,7 @@ impl ChangeDescription<'_> {
         self.add_with_arguments(self.begin_command("ZADD"), members.into_iter().flat_map(words));
     }
 
-    pub fn remove_scores(&mut self, members: impl IntoIterator<Item: AsRef<[u8]>>) {
+    pub fn remove_sorted_set_members(&mut self, members: impl IntoIterator<Item: AsRef<[u8]>>) {
         self.add_with_arguments(self.begin_command("ZREM"), members);
     }
 }

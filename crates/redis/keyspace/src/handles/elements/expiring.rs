@@ -44,10 +44,10 @@ impl Elements<'_, '_, '_> {
 
     /// Checks whether the collection contains expiring fields. A follower assumes that every hash
     /// does, because it cannot cache the answer.
-    pub(super) fn check_for_expiring_fields(&mut self) -> Result<bool, CommandError> {
+    pub(super) fn may_have_expiring_fields(&mut self) -> Result<bool, CommandError> {
         Ok(self.can_expire()
             && (self.queue().is_none()
-                || self.count_between(CollectionPart::Expiring, &[], None)? > 0))
+                || self.count_in_suffix_range(CollectionPart::Expiring, &[], None)? > 0))
     }
 
     /// Returns the lowest key suffix in [`CollectionPart::Deadlines`] that an unexpired field can
@@ -62,22 +62,22 @@ impl Elements<'_, '_, '_> {
             return Ok(0);
         }
         let next = self.next_deadline();
-        self.count_between(CollectionPart::Deadlines, &next, None)
+        self.count_in_suffix_range(CollectionPart::Deadlines, &next, None)
     }
 
     /// Returns the number of stored elements, including expired ones.
     pub fn stored_len(&mut self) -> Result<u64, CommandError> {
         let expiring = match self.may_have_expiring() {
-            true => self.count_between(CollectionPart::Expiring, &[], None)?,
+            true => self.count_in_suffix_range(CollectionPart::Expiring, &[], None)?,
             false => 0,
         };
-        Ok(self.non_expiring_len()? + expiring)
+        Ok(self.non_expiring_element_count()? + expiring)
     }
 
     /// Returns the time at which the last element expires, or `None` if any element has no
     /// deadline.
     pub fn latest_expiry(&mut self) -> Result<Option<UnixMillis>, CommandError> {
-        if !self.can_expire() || self.non_expiring_len()? > 0 {
+        if !self.can_expire() || self.non_expiring_element_count()? > 0 {
             return Ok(None);
         }
         let last = self.boundary_element(CollectionPart::Deadlines, ListEnd::Right)?;

@@ -22,7 +22,7 @@ impl Elements<'_, '_, '_> {
     }
 
     /// Returns the number of elements in `part` whose suffixes are in `from..to`.
-    pub fn count_between(
+    pub fn count_in_suffix_range(
         &mut self,
         part: CollectionPart,
         from: &[u8],
@@ -34,6 +34,6 @@ impl Elements<'_, '_, '_> {
 
     /// Returns the number of elements in `part` that sort before `suffix`.
     pub fn rank(&mut self, part: CollectionPart, suffix: &[u8]) -> Result<u64, CommandError> {
-        self.count_between(part, &[], Some(suffix))
+        self.count_in_suffix_range(part, &[], Some(suffix))
     }
 }

@@ -134,7 +134,7 @@ impl KeyHandle<'_, '_, '_> {
             };
             // Check the limits before writing anything. Only the last record of a batch may be very
             // large.
-            cx.batch_limits().check_move(from, to, value.bytes.len())?;
+            cx.batch_limits().check_move_fits(from, to, value.bytes.len())?;
             let value = if has_other_slot {
                 value
             } else {
@@ -159,7 +159,9 @@ impl KeyHandle<'_, '_, '_> {
             return Ok(false);
         }
         // Check the batch limits before writing anything, because the check may fail.
-        cx.with_database(database, |cx| cx.batch_limits().check_move(key, key, value.bytes.len()))?;
+        cx.with_database(database, |cx| {
+            cx.batch_limits().check_move_fits(key, key, value.bytes.len())
+        })?;
         cx.with_reserved_space_for_copy(
             crate::handles::write::is_large_single_record(&value),
             |cx| {

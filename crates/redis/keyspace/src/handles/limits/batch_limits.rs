@@ -67,7 +67,7 @@ impl BatchLimits<'_, '_, '_> {
     }
 
     /// Checks several writes against the limits, both individually and in total.
-    pub fn check_writes<'k>(
+    pub fn check_writes_fit<'k>(
         &mut self,
         pairs: impl Iterator<Item = (&'k [u8], usize)>,
     ) -> CommandResult {
@@ -84,7 +84,7 @@ impl BatchLimits<'_, '_, '_> {
     }
 
     /// Accounts for a write of `length` bytes to `key`. Returns how many of the bytes approved by
-    /// [`check_writes`](BatchLimits::check_writes) remain to be written afterwards.
+    /// [`check_writes_fit`](BatchLimits::check_writes_fit) remain to be written afterwards.
     pub(crate) fn consume_reserved_bytes(&mut self, key: &[u8], length: usize) -> u64 {
         let left = self.cx.access.unwritten.saturating_sub(record(key, length));
         self.cx.access.unwritten = left;
@@ -93,14 +93,17 @@ impl BatchLimits<'_, '_, '_> {
 
     /// Checks that a single batch has room to remove the key `from` and to write `length` bytes to
     /// the key `to`.
-    pub fn check_move(&mut self, from: &[u8], to: &[u8], length: usize) -> CommandResult {
+    pub fn check_move_fits(&mut self, from: &[u8], to: &[u8], length: usize) -> CommandResult {
         self.check_write(to, length)?;
         let last = record(to, length);
         self.check_room(record(from, 0) + last, last)
     }
 
     /// Checks that one batch can remove all of `keys`.
-    pub fn check_removals<'k>(&mut self, keys: impl Iterator<Item = &'k [u8]>) -> CommandResult {
+    pub fn check_removals_fit<'k>(
+        &mut self,
+        keys: impl Iterator<Item = &'k [u8]>,
+    ) -> CommandResult {
         let (total, last) =
             keys.fold((0, 0), |(total, _), key| (total + record(key, 0), record(key, 0)));
         self.check_room(total, last)
@@ -108,18 +111,18 @@ impl BatchLimits<'_, '_, '_> {
 
     /// Checks that `change_count` element updates fit into one batch. `bytes` is the total length
     /// of their names and values.
-    pub fn check_elements(&mut self, change_count: usize, bytes: usize) -> CommandResult {
+    pub fn check_elements_fit(&mut self, change_count: usize, bytes: usize) -> CommandResult {
         self.cx.work_budget().declare_bytes_to_copy(bytes)?;
         if self.has_room_for_elements(change_count, bytes)? { Ok(()) } else { Err(WRITE_TOO_LARGE) }
     }
 
     /// Checks that an element of `length` bytes fits into an otherwise empty batch.
-    pub(crate) fn check_element(&self, length: usize) -> CommandResult {
+    pub(crate) fn check_element_fits(&self, length: usize) -> CommandResult {
         let is_clustered = self.cx.access.data.cluster.is_some();
         if is_clustered && length as u64 > MAX_CLUSTERED { Err(WRITE_TOO_LARGE) } else { Ok(()) }
     }
 
-    /// Like [`check_elements`](BatchLimits::check_elements), but returns `false` instead of an
+    /// Like [`check_elements_fit`](BatchLimits::check_elements_fit), but returns `false` instead of an
     /// error if the changes do not fit. This is intended for commands that have another way to
     /// write the collection.
     pub(crate) fn has_room_for_elements(

@@ -35,11 +35,11 @@ pub(crate) const CHARGED_COPIES_PER_WRITE: usize = 2;
 impl<'s> Context<'_, 's> {
     /// Fails if the command has allocated more than the remaining client memory budget.
     #[inline]
-    pub fn check_memory(&mut self) -> CommandResult {
+    pub fn check_memory_budget(&mut self) -> CommandResult {
         self.reserve_memory(0)
     }
 
-    /// Like [`check_memory`](Context::check_memory), but for loaded elements that the command may
+    /// Like [`check_memory_budget`](Context::check_memory_budget), but for loaded elements that the command may
     /// write back. The memory for the copies that this write would make is charged in advance,
     /// because a command cannot be rejected once it has started writing.
     #[inline]
@@ -48,7 +48,7 @@ impl<'s> Context<'_, 's> {
         if used > MAX_SMALL_REQUEST_BYTES && self.spec.may_write() && !self.access.has_written {
             return self.charge_write(used);
         }
-        self.check_memory()
+        self.check_memory_budget()
     }
 
     /// Checks the client memory budget before the command makes a single allocation of `bytes`.

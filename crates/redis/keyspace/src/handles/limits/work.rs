@@ -124,7 +124,7 @@ impl WorkBudget<'_, '_, '_> {
     #[inline]
     pub fn declare_bytes_to_copy(&mut self, bytes: usize) -> CommandResult {
         if bytes < LARGE_WRITE_BYTES {
-            self.cx.check_memory()
+            self.cx.check_memory_budget()
         } else {
             self.expect_many_bytes(bytes)
         }
@@ -135,7 +135,11 @@ impl WorkBudget<'_, '_, '_> {
         if bytes >= LARGE_VALUE_BYTES {
             self.declare_slow_operation()?;
         }
-        if self.cx.spec.may_write() { self.cx.charge_write(bytes) } else { self.cx.check_memory() }
+        if self.cx.spec.may_write() {
+            self.cx.charge_write(bytes)
+        } else {
+            self.cx.check_memory_budget()
+        }
     }
 
     /// Declares that the command is about to process the whole record of `key`.
@@ -241,7 +245,7 @@ impl WorkBudget<'_, '_, '_> {
         let before = self.cx.access.element_reads.count;
         self.cx.access.element_reads.count += count;
         if before % REPIN_INTERVAL + count >= REPIN_INTERVAL {
-            self.cx.access.reader.interrupted(|| ());
+            self.cx.access.reader.run_while_unpinned(|| ());
             self.check_client_alive()?;
         }
         self.cx.check_element_memory()

@@ -103,10 +103,10 @@ impl<C: NamedCollection> MapView<'_, '_, '_, C> {
                 let mut tail = reply.new_fragment();
                 let mut expiring = 0;
                 elements.for_each_expiring_field(|name, value| {
-                    show(&mut tail.reply(), name, value);
+                    show(&mut tail.encoder(), name, value);
                     expiring += 1;
                 })?;
-                let permanent = elements.non_expiring_len()?;
+                let permanent = elements.non_expiring_element_count()?;
                 header(reply, permanent as usize + expiring);
                 elements
                     .for_each_name_and_value(permanent, |name, value| show(reply, name, value))?;

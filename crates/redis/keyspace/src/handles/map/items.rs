@@ -207,7 +207,7 @@ impl CollectionMap<'_, List> {
     fn reserve(&self, cx: &mut Context<'_, '_>, changes: usize, bytes: usize) -> CommandResult {
         match &self.storage {
             Storage::Blocks(blocks, _) if !blocks.is_written => {
-                cx.batch_limits().check_elements(changes + 1, bytes + self.key.len())
+                cx.batch_limits().check_elements_fit(changes + 1, bytes + self.key.len())
             }
             _ => Ok(()),
         }

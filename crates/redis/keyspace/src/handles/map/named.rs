@@ -96,7 +96,7 @@ impl<C: NamedCollection> MapView<'_, '_, '_, C> {
                 let mut loaded = PendingChanges::default();
                 for name in names {
                     let row = loaded.load::<C>(cx, blocks, name)?;
-                    cx.check_memory()?;
+                    cx.check_memory_budget()?;
                     visit(loaded.value::<C>(row));
                 }
             }

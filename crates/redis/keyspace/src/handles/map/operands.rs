@@ -236,7 +236,7 @@ impl Operand {
                     Members::Scored(members) => members.len(),
                     Members::Large { .. } => 0,
                 };
-                cx.check_memory()?;
+                cx.check_memory_budget()?;
                 Operand { members, length }
             }
             CollectionLookup::Large(root) => {

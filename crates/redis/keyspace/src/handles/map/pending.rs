@@ -16,7 +16,7 @@ use std::borrow::Cow;
 use aryavarth::UnixMillis;
 use aryavarth_types::blocks::InsertionOrder;
 use aryavarth_types::elements::{
-    CollectionPart, CompactEncoding, CompactState, KEY_OVERHEAD, MAX_ELEMENT_NAME_LENGTH,
+    CollectionPart, CompactEncoding, CompactEncodingState, KEY_OVERHEAD, MAX_ELEMENT_NAME_LENGTH,
     decode_name_suffix, name_hash, prefix_with_deadline, split_deadline, suffix,
 };
 use aryavarth_types::map::NamedCollection;
@@ -125,7 +125,7 @@ impl PendingChanges {
             if let Some(row) = self.rows.find(suffix(&key.0)) {
                 return Ok(row);
             }
-            cx.check_memory()?;
+            cx.check_memory_budget()?;
         }
         let text = self.rows.add_joined_text(suffix(&key.0), &[]);
         let stored = key.read(&mut blocks.elements::<C>(cx), |bytes, deadline| {
@@ -349,10 +349,10 @@ impl PendingChanges {
 /// or `None` if the collection outgrows it. Also numbers the new elements in insertion order.
 fn next_compact_state<C: Collection>(
     elements: &mut Elements<'_, '_, '_>,
-    mut state: CompactState,
+    mut state: CompactEncodingState,
     growth: isize,
     writes: &mut ElementWrites<'_>,
-) -> Result<Option<CompactState>, CommandError> {
+) -> Result<Option<CompactEncodingState>, CommandError> {
     for write in writes.iter_mut() {
         if write.kind != WriteKind::Remove && (write.part == C::MAIN || write.part == C::LAST) {
             let Some(next) = state.state_after_insert(write.part, &write.suffix, &write.value)
@@ -363,7 +363,7 @@ fn next_compact_state<C: Collection>(
         }
     }
     if growth > 0 {
-        let capacity = CompactState::capacity(C::TYPE, state.encoding) as u64;
+        let capacity = CompactEncodingState::capacity(C::TYPE, state.encoding) as u64;
         let stored = elements.stored_len()?;
         let is_full = |length: u64| length + growth as u64 > capacity;
         // Expired fields do not count towards the capacity. They stay in the store until they are

@@ -99,7 +99,7 @@ impl<'v, 'c, 's, C: PackedCollection> MapView<'v, 'c, 's, C> {
                 read(&mut MapView::new(MapSource::Blocks(cx, &Blocks::new(root))))?
             }
         };
-        cx.check_memory().map(|()| result)
+        cx.check_memory_budget().map(|()| result)
     }
 
     /// Like [`read`](Self::read), for a closure that writes to `reply`. If the closure is called

@@ -252,7 +252,7 @@ impl<'s> DataAccess<'s> {
         work: impl FnOnce(&mut QueueState) -> R,
     ) -> R {
         let state = self.guard.lock_as_reader(queue_id, &mut self.reader);
-        without_panic_containment(|| self.reader.interrupted(|| work(state)))
+        without_panic_containment(|| self.reader.run_while_unpinned(|| work(state)))
     }
 
     /// Proposes the open batch of the locked queue if it is large. Returns whether it did. Call it
@@ -263,7 +263,7 @@ impl<'s> DataAccess<'s> {
         else {
             return false;
         };
-        self.reader.interrupted(|| state.propose_now());
+        self.reader.run_while_unpinned(|| state.propose_now());
         true
     }
 
@@ -420,7 +420,7 @@ impl<'s> DataAccess<'s> {
     /// Runs `work` with the reader paused, so that the store can free space while `work` blocks.
     #[inline(always)]
     pub fn with_paused_reader<R>(&mut self, work: impl FnOnce() -> R) -> R {
-        self.reader.interrupted(work)
+        self.reader.run_while_unpinned(work)
     }
 
     /// Counts an event for the statistics. Returns `false` if the request already counted it before

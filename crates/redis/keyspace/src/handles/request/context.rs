@@ -276,7 +276,7 @@ impl<'c, 's> Context<'c, 's> {
     }
 
     /// Returns this node's ID if it is part of a replicated, unsharded server.
-    pub fn replicated_node_id(&self) -> Option<NodeId> {
+    pub fn node_id_in_replicated_mode(&self) -> Option<NodeId> {
         self.data().replicated_node_id()
     }
 
@@ -416,7 +416,9 @@ impl<'c, 's> Context<'c, 's> {
     /// Returns the number of streams on which a consumer group read is blocked.
     pub fn count_streams_with_blocked_groups(&mut self) -> usize {
         self.queue_ids()
-            .map(|queue_id| self.access.lock_queue(queue_id).waiters().group_read_key_count())
+            .map(|queue_id| {
+                self.access.lock_queue(queue_id).waiters().blocked_group_read_key_count()
+            })
             .sum()
     }
 

@@ -231,7 +231,7 @@ impl Context<'_, '_> {
                 let DataAccess { snapshot, attempt, reader, keyspace, .. } = &*self.access;
                 match snapshot {
                     None => with_max_record_length(longest, || {
-                        attempt.disk_wait_policy().during(|| match part {
+                        attempt.disk_wait_policy().run_with_policy(|| match part {
                             None => reader.read(key, |it| take(it, it.value.len())),
                             Some(part) => reader.read_partial_value(key, part, take),
                         })

@@ -129,7 +129,7 @@ impl Context<'_, '_> {
 
     /// Runs `work` atomically, rolling back all its writes if it fails. The open batch cannot be
     /// proposed in between, so call
-    /// [`check_all`](crate::handles::batch_limits::BatchLimits::check_writes) first when writing
+    /// [`check_all`](crate::handles::batch_limits::BatchLimits::check_writes_fit) first when writing
     /// long values.
     pub fn write_atomically<R>(
         &mut self,
@@ -378,7 +378,7 @@ pub(in crate::handles) fn is_large_single_record(value: &Value) -> bool {
 /// Returns whether a copy of `value` fits on the disk without using the reserve.
 fn has_space_to_copy(cx: &Context<'_, '_>, value: &Value) -> bool {
     !is_large_single_record(value)
-        || cx.data().store.available_space().now(aryavarth::SpaceClaim::Growth) / 2
+        || cx.data().store.available_space().available_now(aryavarth::SpaceClaim::Growth) / 2
             >= value.bytes.len() as u64
 }
 

@@ -1,9 +1,9 @@
 //! Supports collections that are split into elements here, but for which Redis would use a compact
-//! encoding. This module reads them in Redis's order. See [`CompactState`].
+//! encoding. This module reads them in Redis's order. See [`CompactEncodingState`].
 
 use aryavarth::EntryRef;
 use aryavarth_types::blocks::InsertionOrder;
-use aryavarth_types::elements::{CollectionPart, CompactState, Element, split_deadline};
+use aryavarth_types::elements::{CollectionPart, CompactEncodingState, Element, split_deadline};
 use aryavarth_types::list::{List, MAX_LISTPACK};
 use aryavarth_types::types::{Collection, ValueType, is_root};
 
@@ -31,9 +31,9 @@ impl Collections<'_, '_, '_> {
     ) -> Result<C, CommandError> {
         let mut elements = Elements::open::<C>(self.cx, root.id);
         let Some(compact) = root.compact else { return elements.load_all() };
-        let value = C::gather(&mut CompactState::sort_in_redis_order(copy_with_insertion_order(
-            &elements.read_into_buffer()?,
-        )));
+        let value = C::gather(&mut CompactEncodingState::sort_in_redis_order(
+            copy_with_insertion_order(&elements.read_into_buffer()?),
+        ));
         Ok(value.ok_or(MALFORMED)?.into_compact(compact.encoding))
     }
 
@@ -66,7 +66,7 @@ impl Collections<'_, '_, '_> {
                 Some(_) => continue,
             };
             first.push((
-                CompactState::sort_key(element, InsertionOrder::NONE),
+                CompactEncodingState::sort_key(element, InsertionOrder::NONE),
                 (copied.name(), value),
             ));
         }

@@ -39,7 +39,7 @@ impl ElementSize {
 
 /// Returns whether the free disk space might be too small for a copy of a collection.
 pub(in crate::handles) fn is_disk_space_low(data: &Data) -> bool {
-    data.store.space().is_ok_and(|space| space.free / 2 < data.store.live_bytes())
+    data.store.disk_space_stats().is_ok_and(|space| space.free / 2 < data.store.live_bytes())
 }
 
 /// Returns whether to store the `kept` elements as a new collection instead of writing tombstones

@@ -69,7 +69,7 @@ impl RecordSink for WriteAheadSink<'_, '_, '_> {
     fn admit(&mut self, suffix: &[u8], value: &[u8]) -> CommandResult {
         self.bytes += suffix.len() + value.len() + ELEMENT_OVERHEAD as usize;
         self.cx.charge_write(self.bytes)?;
-        self.cx.batch_limits().check_element(value.len())
+        self.cx.batch_limits().check_element_fits(value.len())
     }
 
     fn write(&mut self, key: &[u8], effect: WriteEffect<'_>) -> CommandResult {

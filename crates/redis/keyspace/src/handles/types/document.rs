@@ -187,7 +187,7 @@ impl<'k> Document<'k> {
             };
         }
         cx.work_budget().declare_bytes_to_copy(bytes)?;
-        cx.batch_limits().check_writes(
+        cx.batch_limits().check_writes_fit(
             all.iter().map(|it| (it.key, Json::record_length(it.buffered_bytes()))),
         )?;
         cx.write_atomically(|cx| all.into_iter().try_for_each(|it| it.save(cx, event)))

@@ -130,7 +130,7 @@ impl SetHandle<'_, '_, '_> {
             return Ok(false);
         }
         let is_new = to.put(cx, member, ())?;
-        cx.batch_limits().check_writes([from.unsaved_size(), to.unsaved_size()].into_iter())?;
+        cx.batch_limits().check_writes_fit([from.unsaved_size(), to.unsaved_size()].into_iter())?;
         cx.write_atomically(|cx| {
             from.save(cx, (KeyEvents::SET, "srem"), |it| it.remove_members([member]))?;
             if is_new {

@@ -214,7 +214,7 @@ impl SortedSetHandle<'_, '_, '_> {
         let cx = &mut *self.cx;
         let mut set = CollectionMap::<SortedSet>::open(cx, self.key)?;
         let old = set.get(cx, member)?;
-        let new = condition.increment(old, by).map_err(CommandError::from_reason)?;
+        let new = condition.incremented_score(old, by).map_err(CommandError::from_reason)?;
         if let Some(score) = new
             && new != old
         {
@@ -240,7 +240,9 @@ impl SortedSetHandle<'_, '_, '_> {
             removed += usize::from(set.remove(cx, member)?);
         }
         if removed > 0 {
-            set.save(cx, (KeyEvents::SORTED_SET, "zrem"), |it| it.remove_scores(members.iter()))?;
+            set.save(cx, (KeyEvents::SORTED_SET, "zrem"), |it| {
+                it.remove_sorted_set_members(members.iter())
+            })?;
         }
         Ok(removed)
     }
@@ -259,7 +261,7 @@ impl SortedSetHandle<'_, '_, '_> {
             let mut removed = changes::is_change_capture_enabled(cx).then(Vec::new);
             set.remove_range(cx, ranks.clone(), removed.as_mut())?;
             set.save(cx, (KeyEvents::SORTED_SET, event), |it| match removed {
-                Some(removed) => it.remove_scores(names(&removed)),
+                Some(removed) => it.remove_sorted_set_members(names(&removed)),
                 None => it.abandon(),
             })?;
         }
@@ -283,7 +285,7 @@ impl SortedSetHandle<'_, '_, '_> {
         if count > 0 {
             set.remove_range(cx, end.rank_range(count, length), Some(&mut members))?;
             set.save(cx, (KeyEvents::SORTED_SET, end.event()), |it| {
-                it.remove_scores(names(&members))
+                it.remove_sorted_set_members(names(&members))
             })?;
         }
         if end == ScoreEnd::Max {

@@ -30,11 +30,13 @@ mod trim;
 
 use aryavarth_settings::KeyEvents;
 use aryavarth_types::list::ListEnd;
-use aryavarth_types::stream::{DeletionPolicy, Entry, Groups, Stream, StreamId, TrimOptions};
+use aryavarth_types::stream::{
+    DeletionPolicy, Groups, Stream, StreamBlockEntry, StreamId, TrimOptions,
+};
 use aryavarth_types::types::ValueType;
 use aryavarth_write_path::planted;
 
-pub use self::append::{MissingStreamPolicy, NewEntry, block_size};
+pub use self::append::{MissingStreamPolicy, NewEntry, block_size_limits};
 pub use self::claim::ClaimOptions;
 pub use self::group::{ConsumerGroupHandle, no_such_group_error, no_such_key_or_group_error};
 pub use self::needed::{EntryRange, StreamLoadScope};
@@ -94,7 +96,7 @@ impl<'c, 's> StreamHandle<'_, 'c, 's> {
     pub fn range(
         &mut self,
         range: EntryRange,
-        mut take: impl FnMut(&[Entry<'_>]),
+        mut take: impl FnMut(&[StreamBlockEntry<'_>]),
     ) -> Result<Option<()>, CommandError> {
         let EntryRange { from, to, count, end } = range;
         self.with_loaded_parts(&[StreamLoadScope::Range(range)], |stream| match end {
@@ -137,7 +139,7 @@ impl<'c, 's> StreamHandle<'_, 'c, 's> {
     ) -> Result<StreamId, CommandError> {
         let cx = &mut *self.cx;
         let key = self.key;
-        found.value.append_with_block_size(block_size(cx), id, entry.fields);
+        found.value.append_with_block_size(block_size_limits(cx), id, entry.fields);
         let trimmed = found.trim(cx, entry.trim, entry.policy)?;
         if !(planted::stream_entry_is_lost() && found.is_large()) {
             found.cache_last_chunk_id(cx)?;

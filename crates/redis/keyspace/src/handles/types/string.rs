@@ -267,7 +267,7 @@ impl StringHandle<'_, '_, '_> {
     ///
     /// # Errors
     /// Fails without writing if the key or value is too long. A command that writes several keys
-    /// must [check](crate::handles::batch_limits::BatchLimits::check_writes) all of them first.
+    /// must [check](crate::handles::batch_limits::BatchLimits::check_writes_fit) all of them first.
     #[inline]
     pub fn set(
         &mut self,

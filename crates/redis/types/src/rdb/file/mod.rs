@@ -299,7 +299,7 @@ impl<R: BufRead> RdbReader<R> {
     /// Returns the names and other strings found in the most recently read unsupported [search
     /// indexes](UnsupportedRdbData::SearchIndexes), or `None` if that data is too large. The order
     /// and meaning of the strings depend on the Redis release.
-    pub fn unsupported_index_strings(&self) -> Option<BTreeSet<Vec<u8>>> {
+    pub fn strings_in_unsupported_indexes(&self) -> Option<BTreeSet<Vec<u8>>> {
         let mut room = MAX_SEARCH_DATA;
         let mut take = |bytes| room.checked_sub(bytes).map(|left| room = left).is_some();
         module::collect_c_strings(Reader::with_memory_accounting(

@@ -92,7 +92,7 @@ impl<W: Write> RdbWriter<W> {
     /// # Errors
     /// Fails if the value cannot be read or the output cannot be written. If a collection is
     /// invalid, nothing is written for it.
-    pub fn key(&mut self, key: &DumpedKey<'_>) -> io::Result<()> {
+    pub fn append_key(&mut self, key: &DumpedKey<'_>) -> io::Result<()> {
         self.write_key(key).map_err(|error| add_key_to_error(&key.name, error))
     }
 

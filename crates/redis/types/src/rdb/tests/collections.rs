@@ -4,7 +4,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::listpack::{self, Item};
+use crate::listpack::{self, ListpackItem};
 
 fn bytes(text: &str) -> Vec<u8> {
     text.as_bytes().to_vec()
@@ -241,12 +241,23 @@ fn impossible_collections_are_refused() {
 fn node(name: &[u8], entries: u64) -> Vec<u8> {
     let mut node = listpack::new_empty();
     let count = entries as i64;
-    let value = Item::Text(b"v");
-    let names = [Item::Integer(count), Item::Integer(0), Item::Integer(1), Item::Text(name)];
+    let value = ListpackItem::Text(b"v");
+    let names = [
+        ListpackItem::Integer(count),
+        ListpackItem::Integer(0),
+        ListpackItem::Integer(1),
+        ListpackItem::Text(name),
+    ];
     let entries = (0..count).flat_map(|number| {
-        [Item::Integer(2), Item::Integer(0), Item::Integer(number), value, Item::Integer(4)]
+        [
+            ListpackItem::Integer(2),
+            ListpackItem::Integer(0),
+            ListpackItem::Integer(number),
+            value,
+            ListpackItem::Integer(4),
+        ]
     });
-    listpack::append(&mut node, names.into_iter().chain([Item::Integer(0)]).chain(entries));
+    listpack::append(&mut node, names.into_iter().chain([ListpackItem::Integer(0)]).chain(entries));
     node
 }
 

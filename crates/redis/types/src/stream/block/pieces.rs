@@ -23,7 +23,7 @@
 use std::borrow::Cow;
 
 use super::{Block, StreamId};
-use crate::listpack::{self, Item, Items};
+use crate::listpack::{self, Items, ListpackItem};
 use crate::packing::{read_varint, write_varint};
 
 /// Target size in bytes of the entries in each stored piece of a stream block.
@@ -151,7 +151,7 @@ impl<'a> Block<'a> {
         let (names, _) = self.sections();
         let mut items = Vec::with_capacity(names.len() + PIECE + LONGEST_ORIGIN);
         items.extend_from_slice(listpack::EMPTY);
-        listpack::append(&mut items, [Item::Integer(0); 2]);
+        listpack::append(&mut items, [ListpackItem::Integer(0); 2]);
         listpack::append_encoded(&mut items, names);
         Block { first_id, origin, items: Cow::Owned(items), is_changed: true }
     }

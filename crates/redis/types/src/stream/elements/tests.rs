@@ -6,7 +6,7 @@ use aryavarth_topology::Slot;
 
 use super::*;
 use crate::elements::{CollectionId, Element};
-use crate::listpack::{self, Item};
+use crate::listpack::{self, ListpackItem};
 use crate::stream::{TrimOptions, TrimPrecision, TrimProgress, TrimThreshold};
 use crate::types::Collection;
 
@@ -171,11 +171,18 @@ fn a_group_that_contains_its_consumers_is_refused() {
     // number of entries read, two consumers with their timestamps, no pending entries, the
     // generation, and each consumer's pending count.
     let mut old = listpack::new_empty();
-    let name = |name: &'static [u8]| Item::from_bytes(name);
-    let numbers = |numbers: &[i64]| numbers.iter().copied().map(Item::Integer).collect::<Vec<_>>();
+    let name = |name: &'static [u8]| ListpackItem::from_bytes(name);
+    let numbers =
+        |numbers: &[i64]| numbers.iter().copied().map(ListpackItem::Integer).collect::<Vec<_>>();
     listpack::append(&mut old, numbers(&[3, 0, 3, 2]));
-    listpack::append(&mut old, [name(b"one"), Item::Integer(50), Item::Integer(-1)]);
-    listpack::append(&mut old, [name(b"two"), Item::Integer(60), Item::Integer(-1)]);
+    listpack::append(
+        &mut old,
+        [name(b"one"), ListpackItem::Integer(50), ListpackItem::Integer(-1)],
+    );
+    listpack::append(
+        &mut old,
+        [name(b"two"), ListpackItem::Integer(60), ListpackItem::Integer(-1)],
+    );
     listpack::append(&mut old, numbers(&[0, 0, 1, 1]));
     let group = ElementKey::Group(b"g").key_suffix();
     assert!(!is_valid_element(&group, &old));

@@ -4,7 +4,7 @@
 use aryavarth_acl::{AclStore, Login};
 use aryavarth_base::clock;
 use aryavarth_keyspace::databases::Databases;
-use aryavarth_settings::{ClientCertificates, LiveConfig};
+use aryavarth_settings::{ClientCertificatePolicy, LiveConfig};
 use aryavarth_topology::Database;
 use axum::http::StatusCode;
 
@@ -118,7 +118,7 @@ pub fn check_logins_allowed(config: &LiveConfig) -> Result<(), ApiError> {
     let config = config.snapshot();
     if config.port == 0
         && config.tls_port != 0
-        && config.tls_auth_clients == ClientCertificates::Yes
+        && config.tls_auth_clients == ClientCertificatePolicy::Yes
     {
         return Err(ApiError::forbidden(
             "This server demands client certificates, which the console cannot check.",

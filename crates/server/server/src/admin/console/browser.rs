@@ -12,7 +12,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use aryavarth_connections::clients::ConnectionOrigin;
-use aryavarth_settings::ConsoleReach;
+use aryavarth_settings::ConsoleAccessPolicy;
 use axum::Extension;
 use axum::extract::{Request, State};
 use axum::http::{HeaderMap, Method};
@@ -66,8 +66,8 @@ pub async fn enforce_console_setting(
     // Before the server has started, the console serves only static files, so all requests are
     // allowed.
     match console.slot.server().map(|server| server.config.snapshot().admin_console) {
-        None | Some(ConsoleReach::All) => {}
-        Some(ConsoleReach::Local) if is_local => {}
+        None | Some(ConsoleAccessPolicy::All) => {}
+        Some(ConsoleAccessPolicy::Local) if is_local => {}
         Some(_) => {
             return Err(ApiError::forbidden("`admin-console` closes the console to this browser."));
         }

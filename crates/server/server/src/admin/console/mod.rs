@@ -109,7 +109,7 @@ impl Console {
 
     /// Encodes the metrics and events recorded since `since_unix_seconds`, for sending
     /// to another node.
-    pub(super) fn encode(&self, since_unix_seconds: u64) -> String {
+    pub(super) fn encode_metrics_and_events(&self, since_unix_seconds: u64) -> String {
         self.history.lock().series.encode(since_unix_seconds)
     }
 

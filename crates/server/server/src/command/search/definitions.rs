@@ -136,7 +136,7 @@ fn change(
 /// Parses the arguments of `FT.CREATE`.
 fn parse(args: Args<'_>) -> Result<IndexDefinition, CommandError> {
     // Check the size limit before copying the arguments.
-    IndexDefinition::check_length(args).map_err(command_error)?;
+    IndexDefinition::check_definition_size(args).map_err(command_error)?;
     IndexDefinition::new(&args[1], OwnedRequest::from_args(args.starting_at(2)))
         .map_err(command_error)
 }
@@ -182,7 +182,7 @@ fn alter(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
     if !args.matches_keyword(2, "SCHEMA") || !args.matches_keyword(3, "ADD") {
         return Err(CommandError::text("ALTER must be followed by SCHEMA ADD"));
     }
-    IndexDefinition::check_length(args).map_err(command_error)?;
+    IndexDefinition::check_definition_size(args).map_err(command_error)?;
     let separator = field_separator_arguments(&args[4]).iter().map(|word| word.as_bytes());
     let fields = OwnedRequest::from_arguments(separator.chain(args.starting_at(4).iter()));
     change(cx, reply, move |catalog| {
@@ -249,7 +249,7 @@ fn remove_index(
     let search = SearchRequest { operation: IndexOperation::Keys, call, definition, words };
     if cx.mode == CommandMode::Transaction {
         let keys = search.list_tags_or_keys(cx.server(), &search.begin(cx.server())?)?;
-        cx.data_context().batch_limits().check_writes(keys.iter().map(|key| (&**key, 0)))?;
+        cx.data_context().batch_limits().check_writes_fit(keys.iter().map(|key| (&**key, 0)))?;
         change(cx, reply, forget)?;
         keys.iter().for_each(|key| cx.data_context().remove(key));
         return Ok(());
@@ -318,7 +318,7 @@ fn set_alias(
     if find(cx, &args[2], MISSING)?.name != args[2] {
         return Err(MISSING.error(b""));
     }
-    IndexDefinition::check_name(&args[1]).map_err(command_error)?;
+    IndexDefinition::check_name_length(&args[1]).map_err(command_error)?;
     let alias = args[1].to_vec();
     let name = args[2].to_vec();
     change(cx, reply, move |catalog| {
@@ -330,7 +330,7 @@ fn set_alias(
         }
         let definition = catalog.indexes.get_mut(&name).ok_or_else(|| MISSING.error(&name))?;
         Arc::make_mut(definition).aliases.insert(alias.clone());
-        catalog.check_indexes()
+        catalog.check_index_limits()
     })
 }
 

@@ -14,7 +14,7 @@ use aryavarth_query::{
 };
 use aryavarth_resp::{Args, OwnedRequest, Reply, Value};
 use aryavarth_search_index::{DocumentCounts, IndexInfo};
-use aryavarth_settings::OnTimeout;
+use aryavarth_settings::SearchTimeoutPolicy;
 use aryavarth_types::catalog;
 use aryavarth_types::integer::parse_i64;
 
@@ -94,7 +94,7 @@ fn query(
         let (request, running) = search.parse(words, server, search_defaults(server))?;
         let found = match search.find_matches(server, (words, &request), &running) {
             Err(CommandError::SearchTimeout(_))
-                if server.config.snapshot().search_on_timeout == OnTimeout::Return =>
+                if server.config.snapshot().search_on_timeout == SearchTimeoutPolicy::Return =>
             {
                 write_timeout_reply(&request, reply);
                 return Ok(());

@@ -228,7 +228,7 @@ fn set_user(
     );
     let changed = changed.map_err(CommandError::from_reason)?;
     if known.is_some() {
-        peer_port::check_user(&cx.server().shared, &changed)?;
+        peer_port::check_default_user_restrictions(&cx.server().shared, &changed)?;
     }
     if !acl.can_round_trip_user(&changed) {
         return Err(AMBIGUOUS);

@@ -58,7 +58,7 @@ fn role(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
         reply.integer(cx.server().replica.offset(&followed).map_or(-1, |offset| offset as i64));
         return Ok(());
     }
-    if let Some(followed) = cx.server().reported_leader(cx.session) {
+    if let Some(followed) = cx.server().reported_follower_status(cx.session) {
         let (host, port) = followed.host_and_port();
         reply.array_header(5);
         reply.bulk(b"slave");

@@ -220,7 +220,7 @@ fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         && cx.mode == CommandMode::Single
         && all_keys::has_unverified_writes(&server.data);
     let accuracy = if verifies_writes { CountAccuracy::Exact } else { CountAccuracy::Estimated };
-    let followed = server.reported_leader(cx.session);
+    let followed = server.reported_follower_status(cx.session);
     let write = move |server: &Arc<Server>, reply: &mut Reply<'_>| -> CommandResult {
         let page = Page {
             text: String::new(),

@@ -118,7 +118,7 @@ impl<'s> ShardedDestination<'s> {
             (SpecialCommand::Select, _) => match number(words.get(1))
                 .and_then(|it| self.server.data.databases().find(it))
             {
-                Some(database) => self.database = self.database.select(database),
+                Some(database) => self.database = self.database.resolve_select_target(database),
                 None => return Err(io::Error::other("it uses a database that this cluster lacks")),
             },
             (SpecialCommand::Delete, Some((low, high))) if low != high => add_each("DEL", 1),

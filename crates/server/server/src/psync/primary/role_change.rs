@@ -57,7 +57,7 @@ pub(crate) fn resume_stored_history(server: &Server) -> Option<PendingPromotion>
             false => continue_source_history(server, &position),
         }
     });
-    server.data.expiry_clock().set(0);
+    server.data.expiry_clock().correct_and_start(0);
     inheritance
 }
 

@@ -83,7 +83,7 @@ pub(super) fn resume_expiry_clock(data: &Data) {
 /// cluster manages its own clock.
 fn start(data: &Data) {
     if data.cluster().is_none() {
-        data.expiry_clock().set(0);
+        data.expiry_clock().correct_and_start(0);
     }
 }
 

@@ -50,7 +50,7 @@ pub(super) fn fetch_definitions(
             definitions.push(definition.map_err(named));
         }
     }
-    for word in words.iter().filter(|word| IndexDefinition::check_name(word).is_ok()) {
+    for word in words.iter().filter(|word| IndexDefinition::check_name_length(word).is_ok()) {
         let name =
             SearchIndex::name_from_info(&ask(&cmd("FT.INFO").arg(word))?).filter(|it| it != word);
         for definition in definitions.iter_mut().flatten() {

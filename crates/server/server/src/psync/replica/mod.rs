@@ -65,7 +65,7 @@ pub(crate) fn configure_as_replica(server: &Server, source: ReplicaOfAddress) {
         }
         server.replica.offset_tracker.start_tracking(&server.data, position);
     } else {
-        server.data.expiry_clock().set(0);
+        server.data.expiry_clock().correct_and_start(0);
     }
     set_source(server, source, None);
 }

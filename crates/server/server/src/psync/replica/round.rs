@@ -106,7 +106,7 @@ fn await_last_change(server: &Server, following: &SourceState) {
     server.data.propose_all_open_batches();
     server.jobs.pending_write_jobs().wait_until_finished();
     let is_changing = || {
-        server.cluster.is_none() && replacement::is_running(None, &server.loading)
+        server.cluster.is_none() && replacement::is_replacement_running(None, &server.loading)
             || server.primary.role_change.is_scanning_for_expired_keys()
     };
     while is_changing() && !following.end.wait_timeout(TICK) {}

@@ -60,7 +60,7 @@ pub(super) fn stage_snapshot(
     {
         let offset = snapshot.offset();
         if matches!(item, RdbItem::Unsupported(UnsupportedRdbData::SearchIndexes { .. }))
-            && let Some(words) = snapshot.unsupported_index_strings()
+            && let Some(words) = snapshot.strings_in_unsupported_indexes()
         {
             flushes.has_search = true;
             for definition in indexes::fetch_definitions(master, &server.config.snapshot(), &words)?

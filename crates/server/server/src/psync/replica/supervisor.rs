@@ -73,7 +73,7 @@ pub(super) fn replica_of(
 ) -> CommandResult {
     cluster_mark::update_replicaof_marker(cluster, |old| match (old, order.clone()) {
         (Some(_), ReplicaOfAction::EndIfWhole)
-            if replacement::is_running(server.cluster.as_deref(), &server.loading) =>
+            if replacement::is_replacement_running(server.cluster.as_deref(), &server.loading) =>
         {
             Err(INCOMPLETE)
         }
@@ -182,7 +182,8 @@ impl Supervisor<'_> {
     fn end(&self, shared: &ReplicaOfMarker) -> CommandResult {
         // Clients must not write until any staged snapshot has been discarded or has replaced the
         // dataset.
-        if replacement::is_running(self.server.cluster.as_deref(), &self.server.loading) {
+        if replacement::is_replacement_running(self.server.cluster.as_deref(), &self.server.loading)
+        {
             return Ok(());
         }
         cluster_mark::update_replicaof_marker(self.cluster, |old| {

@@ -63,7 +63,7 @@ fn after_power_cut(real: &SimDisk) -> KvStore {
 #[test]
 fn a_private_store_syncs_nothing_and_has_no_files() {
     let (real, _, store) = filled();
-    let before = real.calls() as usize;
+    let before = real.device_call_count() as usize;
     write(&store, 1);
     store.sync().unwrap();
     assert_has(&store, 1);
@@ -142,10 +142,10 @@ fn an_io_error_during_the_copy_fails_no_write_and_leaves_no_files() {
     for call in 1.. {
         let (real, disk, store) = filled();
         disk.create_and_lock_directory().unwrap();
-        let failing = real.calls() + call;
+        let failing = real.device_call_count() + call;
         real.fail_at(failing, Fault::DeviceError);
         let (copied, round) = copy_beside_writes(&disk, &store);
-        if real.calls() < failing {
+        if real.device_call_count() < failing {
             return assert!(copied.is_ok() && call > 20);
         }
         assert!(copied.is_err(), "call {call}");

@@ -90,7 +90,7 @@ fn write(backup: &OneOffBackup, context: &Context, style: OutputStyle) -> Result
             let advice = "`backup --hard-links` copies all files of a store";
             let store = StoreDump::new(context.open_directory_for_read(directory)?);
             let copied = store.and_then(|store| copy_store(&store, backup));
-            copied.map_err(|failure| failure.with_hint_for(Exit::Input, advice))?
+            copied.map_err(|failure| failure.with_hint_if_exit_code(Exit::Input, advice))?
         }
     };
     Ok((size, backup.seal()?))
@@ -125,7 +125,7 @@ fn link(to: &Path, context: &Context, output: &mut Output) -> Result<()> {
         // A lock error here concerns the destination, so override the default hint, which refers to
         // the source store.
         Failure::from(error)
-            .with_hint_for(Exit::Locked, "another copy is written there: wait for its end")
+            .with_hint_if_exit_code(Exit::Locked, "another copy is written there: wait for its end")
     })?;
     show_files("backed up", &report, output)
 }

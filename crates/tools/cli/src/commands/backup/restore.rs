@@ -73,7 +73,7 @@ pub fn restore(arguments: &RestoreArgs, context: &Context, output: &mut Output) 
         }
     };
     let advice = "`aryavarth backups URL` lists the times that --until can restore";
-    restored.map_err(|failure| failure.with_hint_for(Exit::ChangesLost, advice))
+    restored.map_err(|failure| failure.with_hint_if_exit_code(Exit::ChangesLost, advice))
 }
 
 fn copy_files(from: &Path, to: &Path, context: &Context, output: &mut Output) -> Result<()> {
@@ -117,7 +117,7 @@ fn send_backup(
     unreadable: &mut UnreadableKeys,
 ) -> Result<(u64, String)> {
     // Check for existing data early, before doing any slow work or blocking the server's clients.
-    old.check(endpoint)?;
+    old.check_existing_data(endpoint)?;
     let BackupHistory { archive, catalog, .. } =
         place.open()?.select_history(arguments.history.as_deref())?;
     let until = arguments.until.as_deref().map_or(Ok(RestorePoint::End), RestorePoint::parse)?;
@@ -154,7 +154,7 @@ fn send_store(
         })?;
         replacement.commit(unreadable)
     };
-    send().map_err(|failure| failure.with_default_hint_for(Exit::Input, advice))
+    send().map_err(|failure| failure.with_default_hint_if_exit_code(Exit::Input, advice))
 }
 
 fn show_sent(
@@ -192,11 +192,13 @@ fn create_store(
         (answer["keys"].as_u64(), text("time"), text("history"))
     {
         let skipped = answer["skipped"].as_array().into_iter().flatten();
-        skipped.filter_map(Value::as_str).try_for_each(|message| unreadable.skip(message))?;
+        skipped
+            .filter_map(Value::as_str)
+            .try_for_each(|message| unreadable.skip_or_fail(message))?;
         return Ok((keys, time, history));
     }
     let exit = FAILURES.into_iter().find(|exit| ended.status.code() == Some(exit.code().into()));
     let killed = "aryavarth-server ended without a result: it was killed, or has another version";
     Err(Failure::new(exit.unwrap_or(Exit::Io), text("error").unwrap_or(killed.to_owned()))
-        .with_hint_for(Exit::Input, SKIP_UNREADABLE_HINT))
+        .with_hint_if_exit_code(Exit::Input, SKIP_UNREADABLE_HINT))
 }

@@ -12,7 +12,7 @@ use crate::json_encoding::format_key_for_message;
 use crate::progress::{Progress, Unit};
 use crate::remote::{
     CommandAccess, Endpoint, ServerConnection, databases, failure_from_reply,
-    retry_across_failovers, search_indexes, unexpected_reply_error,
+    list_search_index_names, retry_across_failovers, unexpected_reply_error,
 };
 
 /// Maximum payload of one request, in bytes. Every server accepts this size, because its limits
@@ -34,7 +34,7 @@ pub enum ExistingDataPolicy {
 impl ExistingDataPolicy {
     /// Fails with [`Exit::NotEmpty`] if the server has keys, functions or indexes that must not be
     /// replaced.
-    pub fn check(self, endpoint: &Endpoint) -> Result<()> {
+    pub fn check_existing_data(self, endpoint: &Endpoint) -> Result<()> {
         let mut link = endpoint.connect()?;
         if self == ExistingDataPolicy::Replace {
             return Ok(());
@@ -43,12 +43,12 @@ impl ExistingDataPolicy {
         let found = match () {
             () if !databases(&mut link)?.is_empty() => "keys",
             () if libraries != Value::Array(Vec::new()) => "functions",
-            () if !search_indexes(&mut link)?.is_empty() => "search indexes",
+            () if !list_search_index_names(&mut link)?.is_empty() => "search indexes",
             () => return Ok(()),
         };
         let text = format!("{} has {found}; nothing was restored", endpoint.address);
         let advice = "--replace replaces all its keys, functions and indexes; to add some keys, restore to a --dir, then `export` and `import`";
-        Err(Failure::new(Exit::NotEmpty, text).with_hint_for(Exit::NotEmpty, advice))
+        Err(Failure::new(Exit::NotEmpty, text).with_hint_if_exit_code(Exit::NotEmpty, advice))
     }
 }
 
@@ -86,7 +86,7 @@ impl DatasetReplacement {
         })?;
         // Check for existing data now that client writes are blocked, so that the check cannot race
         // with them.
-        old.check(endpoint)?;
+        old.check_existing_data(endpoint)?;
         let progress = Progress::new("restoring", Unit::Bytes);
         Ok(DatasetReplacement {
             link,
@@ -118,13 +118,15 @@ impl DatasetReplacement {
         // Delete each rejected key, because other commands for the same key may have created part
         // of its value.
         for ((database, key), message) in std::mem::take(&mut self.refused) {
-            unreadable.skip(&message)?;
+            unreadable.skip_or_fail(&message)?;
             self.add(database, &cmd("DEL").arg(key).to_resp_bytes())?;
         }
         self.flush()?;
         let committed = self.link.query(&cmd("REPLACEDATA").arg("COMMIT"), CommandAccess::Writes);
         let advice = "the server has all old data or all new data: run this again with --replace";
-        committed.map(|_| self.sent).map_err(|it| it.with_hint_for(Exit::OutcomeUnknown, advice))
+        committed
+            .map(|_| self.sent)
+            .map_err(|it| it.with_hint_if_exit_code(Exit::OutcomeUnknown, advice))
     }
 
     fn flush(&mut self) -> Result<()> {
@@ -136,7 +138,7 @@ impl DatasetReplacement {
                 reply = self
                     .link
                     .query(&cmd("REPLACEDATA").arg(step).arg(part), CommandAccess::Reads)
-                    .map_err(|it| it.with_hint_for(Exit::Unreachable, INTERRUPTED_HINT))?;
+                    .map_err(|it| it.with_hint_if_exit_code(Exit::Unreachable, INTERRUPTED_HINT))?;
             }
             self.record_rejected_keys(reply)?;
             self.sent += self.batch.len() as u64;
@@ -166,7 +168,7 @@ impl DatasetReplacement {
             );
             if !self.may_skip {
                 return Err(Failure::new(Exit::Input, message)
-                    .with_hint_for(Exit::Input, SKIP_UNREADABLE_HINT));
+                    .with_hint_if_exit_code(Exit::Input, SKIP_UNREADABLE_HINT));
             }
             self.refused.entry((database, key.clone())).or_insert(message);
         }

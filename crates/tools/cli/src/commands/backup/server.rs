@@ -93,7 +93,7 @@ fn redis_source_error(endpoint: &Endpoint) -> Failure {
     let import =
         CommandLine::in_directory("DIR").append_unquoted("import --from").argument(endpoint.url());
     Failure::new(Exit::Refused, format!("{} is a Redis, not Aryavarth", endpoint.address))
-        .with_hint_for(Exit::Refused, format!("{import} copies its keys to a store"))
+        .with_hint_if_exit_code(Exit::Refused, format!("{import} copies its keys to a store"))
 }
 
 /// Returns the addresses of the cluster's other nodes, as fallbacks in case the connected node

@@ -101,7 +101,7 @@ fn hold_all(mut links: Vec<ServerConnection>, basis: DumpSource) -> Result<Vec<S
 
 fn ask_all(links: &mut [ServerConnection], command: &Command) -> Result<Vec<Value>> {
     links.iter_mut().try_for_each(|link| send(link, &command.to_resp_bytes()))?;
-    links.iter_mut().map(|link| link.read_ok_reply(CommandAccess::Reads)).collect()
+    links.iter_mut().map(|link| link.read_successful_reply(CommandAccess::Reads)).collect()
 }
 
 /// Starts the dump of a server with a single shard, which does not need the two-phase `HOLD` and

@@ -17,8 +17,8 @@ use crate::failure::{Failure, Result};
 use crate::json_encoding::format_key_for_message;
 use crate::output::pluralize;
 use crate::store::{
-    Directory, belongs_to_cluster, catalog_entries, check_index, check_no_interrupted_restore,
-    failure_from_dump_error,
+    Directory, belongs_to_cluster, catalog_entries, check_no_interrupted_restore,
+    failure_from_dump_error, validate_index_definition,
 };
 
 /// Default value of the server's `databases` setting.
@@ -46,8 +46,8 @@ impl StoreDump {
         let entries = catalog_entries(store.get(FUNCTIONS)?)?;
         entries
             .iter()
-            .try_for_each(check_index)
-            .map_err(|it| it.with_hint_for(Exit::Input, advice))?;
+            .try_for_each(validate_index_definition)
+            .map_err(|it| it.with_hint_if_exit_code(Exit::Input, advice))?;
         let directory = Directory::new(store, None)?;
         let mut lost = DataLossReport::default();
         let databases = databases(&directory, &mut lost)?;
@@ -108,7 +108,7 @@ impl StoreDump {
                 match (read.map_err(io::Error::downcast::<InvalidKey>), &mut unreadable) {
                     (Ok(count), _) => keys += count,
                     (Err(Ok(invalid)), Some(unreadable)) => {
-                        unreadable.skip(&invalid.to_string())?;
+                        unreadable.skip_or_fail(&invalid.to_string())?;
                         // Delete the skipped key, because earlier pieces of a large value may
                         // already have been emitted.
                         add(*database as u16, cmd("DEL").arg(name).to_resp_bytes())?;

@@ -275,7 +275,7 @@ pub(super) fn finalize(context: &Context, output: &mut Output) -> Result<()> {
 }
 
 /// Runs `cluster transfer`, which moves leadership to the given node.
-pub(super) fn transfer(
+pub(super) fn transfer_leadership(
     arguments: &TransferLeaderArgs,
     context: &Context,
     output: &mut Output,

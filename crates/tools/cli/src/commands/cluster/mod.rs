@@ -38,7 +38,9 @@ pub fn run(arguments: &ClusterArgs, context: &Context, output: &mut Output) -> R
         ClusterCommand::SetAddress(moved) => members::set_address(moved, context, output),
         ClusterCommand::Fork(fork) => Err(run_fork(fork, output.style())),
         ClusterCommand::Rebalance => members::rebalance(context, output),
-        ClusterCommand::Transfer(transfer) => members::transfer(transfer, context, output),
+        ClusterCommand::Transfer(transfer) => {
+            members::transfer_leadership(transfer, context, output)
+        }
         ClusterCommand::ReplicationFactor(factor) => {
             members::set_replication_factor(factor, context, output)
         }

@@ -174,7 +174,7 @@ fn refuse_running(arguments: &StartArgs, directory: &Path, numbers: &[u16]) -> R
     let status = CommandLine::for_server(&address).append_unquoted("cluster status");
     let text = format!("{text}, at {address}");
     Err(Failure::new(Exit::Locked, text)
-        .with_hint_for(Exit::Locked, format!("{status} shows its state")))
+        .with_hint_if_exit_code(Exit::Locked, format!("{status} shows its state")))
 }
 
 /// Returns the PID of the process that holds a store's lock file, or `None` if it is not locked.

@@ -81,7 +81,9 @@ impl DataLossReport {
             DataLossPolicy::Warn => warn(style, Exit::Input, &format!("the export lacks {lost}")),
             DataLossPolicy::Fail => {
                 let failure = Failure::new(Exit::Input, format!("the export cannot keep {lost}"));
-                return Err(failure.with_hint_for(Exit::Input, "--allow-loss exports the rest"));
+                return Err(
+                    failure.with_hint_if_exit_code(Exit::Input, "--allow-loss exports the rest")
+                );
             }
         }
         Ok(())

@@ -137,8 +137,9 @@ fn write_directory(
                 Ok(entry) => {
                     let name = format_key_for_message(&entry.key);
                     let key = reader.decode_key(entry);
-                    match key.and_then(|key| key.map_or(Ok(0), |key| writer.key(&key).map(|()| 1)))
-                    {
+                    match key.and_then(|key| {
+                        key.map_or(Ok(0), |key| writer.append_key(&key).map(|()| 1))
+                    }) {
                         Ok(count) => written += count,
                         Err(error) => corruption.unreadable.skip_invalid(error, |other| {
                             other.downcast().map_or_else(
@@ -151,7 +152,7 @@ fn write_directory(
                 Err(error) => corruption.leave_out_one(error)?,
             }
             reader.take_read_errors().iter().for_each(|error| corruption.leave_out(error));
-            counter.record_key();
+            counter.count_exported_key();
         }
     }
     Ok(written)
@@ -178,7 +179,7 @@ fn write_records(
         let expires_at = record.expires_at.map(|at| at.0);
         let key = DumpedKey { name: record.key, expires_at, value: DumpedValue::Whole(object) };
         written += 1;
-        writer.key(&key).map(|()| IterationControl::Continue).map_err(failure)
+        writer.append_key(&key).map(|()| IterationControl::Continue).map_err(failure)
     })?;
     Ok(written)
 }

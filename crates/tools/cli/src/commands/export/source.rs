@@ -42,7 +42,7 @@ impl ExportProgress {
         ExportProgress { progress: Progress::new("exporting", Unit::Entries), read: 0, total: 0 }
     }
 
-    pub fn record_key(&mut self) {
+    pub fn count_exported_key(&mut self) {
         self.read += 1;
         if self.read.is_multiple_of(PROGRESS_STEP) {
             self.progress.update(self.read, Some(self.total));
@@ -136,12 +136,12 @@ impl ExportSource {
                     }
                     Err(error) => leave_out(error).map(|()| None)?,
                 };
-                counter.record_key();
+                counter.count_exported_key();
                 let Some(record) = record else { continue };
                 if let Err(defect) = check(&record) {
                     corruption
                         .unreadable
-                        .skip(&InvalidKey { key: record.key, defect }.to_string())?;
+                        .skip_or_fail(&InvalidKey { key: record.key, defect }.to_string())?;
                 } else if each(database, record)? == IterationControl::Stop {
                     return Ok(());
                 }
@@ -201,14 +201,14 @@ fn records_of_server(
         server.select(database)?;
         counter.total += server.count(None)?;
         server.list_including_unreadable(&query, &mut |item| {
-            counter.record_key();
+            counter.count_exported_key();
             match item {
                 FetchedKey::Record(record) => flow = each(database, record)?,
                 FetchedKey::Unreadable { key, kind }
                     if ValueType::from_name(kind.as_bytes()).is_some() =>
                 {
                     let reason = "its value is invalid, or the server refuses DUMP for it";
-                    unreadable.skip(&format!(
+                    unreadable.skip_or_fail(&format!(
                         "{} cannot be read: {reason}",
                         format_key_for_message(&key)
                     ))?;

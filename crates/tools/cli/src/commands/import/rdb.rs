@@ -96,7 +96,7 @@ fn failure(name: &str, error: RdbError, context: &Context) -> Failure {
     match error {
         RdbError::Io(error) => Failure::from_file_error("read", Path::new(name), &error),
         RdbError::AppendOnly => Failure::new(Exit::Input, format!("{name}: {error}"))
-            .with_hint_for(Exit::Input, import::aof_import_hint(context)),
+            .with_hint_if_exit_code(Exit::Input, import::aof_import_hint(context)),
         error => Failure::new(Exit::Input, format!("{name}: {error}")),
     }
 }
@@ -198,7 +198,7 @@ impl Loader<'_, '_> {
         let checked = IndexDefinition::from_entry(&index);
         let index = &catalog::CatalogEntry::Index(index);
         if let Err(error) = checked {
-            self.definitions.warn(index, &error.to_string().escape_debug().to_string());
+            self.definitions.warn_skipped(index, &error.to_string().escape_debug().to_string());
             self.skipped.other_data.push(display_name(index));
             return Ok(());
         }
@@ -234,9 +234,10 @@ impl Loader<'_, '_> {
             }
         };
         let Ok((tag, value)) = packed else {
-            return self
-                .unreadable
-                .skip(&format!("{} has a corrupt or invalid value", format_key_for_message(&key)));
+            return self.unreadable.skip_or_fail(&format!(
+                "{} has a corrupt or invalid value",
+                format_key_for_message(&key)
+            ));
         };
         skipped.store_or_skip(Operation::Set { key, value, tag, expires_at }, self.filler)
     }

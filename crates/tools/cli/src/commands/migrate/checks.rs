@@ -14,7 +14,8 @@ use crate::failure::{Failure, Result, warn};
 use crate::output::{OutputStyle, pluralize};
 use crate::progress::{Progress, Unit};
 use crate::remote::{
-    CommandAccess, KeyFilter, KeyScanner, ServerConnection, search_indexes, unexpected_reply_error,
+    CommandAccess, KeyFilter, KeyScanner, ServerConnection, list_search_index_names,
+    unexpected_reply_error,
 };
 
 /// Keys in error messages are truncated to this many bytes.
@@ -40,7 +41,8 @@ pub(super) fn run(
     if let Some((number, _)) = used().find(|(number, _)| *number >= databases) {
         let text =
             format!("the old server uses database {number}, and the new one has {databases}");
-        return Err(Failure::new(Exit::Input, text).with_hint_for(Exit::Input, "raise `databases`"));
+        return Err(Failure::new(Exit::Input, text)
+            .with_hint_if_exit_code(Exit::Input, "raise `databases`"));
     }
     let total = used().map(|(_, keys)| keys).sum();
     let mut search = KeySearch {
@@ -73,7 +75,7 @@ pub(super) fn run(
         if !arguments.allow_loss {
             let advice = "create such users on the new server, and remove such keys and indexes; or \
                           accept the loss with --allow-loss";
-            return Err(Failure::new(Exit::Input, text).with_hint_for(Exit::Input, advice));
+            return Err(Failure::new(Exit::Input, text).with_hint_if_exit_code(Exit::Input, advice));
         }
         warn(style, Exit::Input, &text);
     }
@@ -91,19 +93,20 @@ fn check_target(
     let name = target.link.name().to_owned();
     if nodes.iter().any(|node| node.get("run_id") == source.masters[0].info.get("run_id")) {
         let failure = Failure::new(Exit::Usage, format!("{name} cannot follow itself"));
-        return Err(failure.with_hint_for(Exit::Usage, "name the server that takes over with --to"));
+        return Err(failure
+            .with_hint_if_exit_code(Exit::Usage, "name the server that takes over with --to"));
     }
     let keys = nodes.iter().map(|node| node.databases().map(|(_, keys)| keys).sum::<u64>());
     let keys =
         if target.mode == Some(Mode::Sharded) { keys.sum() } else { keys.max().unwrap_or(0) };
     let (count, what) = match keys {
-        0 => (search_indexes(&mut target.link)?.len() as u64, "search index"),
+        0 => (list_search_index_names(&mut target.link)?.len() as u64, "search index"),
         _ => (keys, "key"),
     };
     if count > 0 && !arguments.replace && !target.replicates_from(source) {
         let failure =
             Failure::new(Exit::NotEmpty, format!("{name} has {}", pluralize(count, what)));
-        return Err(failure.with_hint_for(Exit::NotEmpty, "--replace erases all its data"));
+        return Err(failure.with_hint_if_exit_code(Exit::NotEmpty, "--replace erases all its data"));
     }
     Ok(())
 }
@@ -188,7 +191,7 @@ fn types(link: &mut ServerConnection, keys: &[Vec<u8>]) -> Result<Vec<String>> {
     keys.iter().for_each(|key| cmd("TYPE").arg(key).encode_into(&mut requests));
     link.send(&requests)
         .map_err(|broken| link.connection_lost_error(&broken, CommandAccess::Reads))?;
-    let type_name = |_| match link.read_ok_reply(CommandAccess::Reads)? {
+    let type_name = |_| match link.read_successful_reply(CommandAccess::Reads)? {
         Value::Simple(name) => Ok(name),
         other => Err(unexpected_reply_error("TYPE", &other, link.name())),
     };

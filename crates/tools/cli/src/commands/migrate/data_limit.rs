@@ -11,7 +11,10 @@ use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 
 /// Fails if any node's data exceeds its `maxmemory`, unless `--allow-over-maxmemory` was given.
-pub(super) fn check(target: &mut MigrationTarget, arguments: &MigrateArgs) -> Result<()> {
+pub(super) fn check_within_maxmemory(
+    target: &mut MigrationTarget,
+    arguments: &MigrateArgs,
+) -> Result<()> {
     if arguments.allow_over_maxmemory {
         return Ok(());
     }
@@ -41,7 +44,7 @@ pub(super) fn check(target: &mut MigrationTarget, arguments: &MigrateArgs) -> Re
             "it still follows the old server; raise its maxmemory above {used} and repeat this \
              command, or accept that with --allow-over-maxmemory"
         );
-        return Err(Failure::new(Exit::Refused, text).with_hint_for(Exit::Refused, advice));
+        return Err(Failure::new(Exit::Refused, text).with_hint_if_exit_code(Exit::Refused, advice));
     }
     Ok(())
 }

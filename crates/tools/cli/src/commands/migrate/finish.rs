@@ -93,7 +93,7 @@ pub(super) fn run(
     super::await_catching_up(&mut source, &mut target)?;
     let has_indexes =
         super::indexes::wait_for_index_builds(&source, &mut target, output.style())? > 0;
-    data_limit::check(&mut target, migrate)?;
+    data_limit::check_within_maxmemory(&mut target, migrate)?;
     if arguments.writers_stopped {
         check_quiet(&mut source)?;
     }
@@ -101,7 +101,7 @@ pub(super) fn run(
     let begun = clock.monotonic();
     if arguments.writers_stopped {
         await_last_writes(&mut source, &mut target, &AtomicBool::new(false))?;
-        data_limit::check(&mut target, migrate)?;
+        data_limit::check_within_maxmemory(&mut target, migrate)?;
         end_following(&mut target)?;
     } else {
         cut_over(&mut source, &mut target, migrate, output)?;
@@ -170,7 +170,7 @@ fn check_writable(target: &mut MigrationTarget) -> Result<()> {
             let text =
                 format!("{} has fewer replicas than {REQUIRED_REPLICAS}", target.link.name());
             Err(Failure::new(Exit::Refused, text)
-                .with_hint_for(Exit::Refused, "lower that setting"))
+                .with_hint_if_exit_code(Exit::Refused, "lower that setting"))
         }
         _ => Ok(()),
     }
@@ -189,7 +189,7 @@ fn check_quiet(source: &mut MigrationSource) -> Result<()> {
     }
     let text = format!("{} still gets writes", source.name());
     Err(Failure::new(Exit::Refused, text)
-        .with_hint_for(Exit::Refused, "CLIENT LIST shows its clients"))
+        .with_hint_if_exit_code(Exit::Refused, "CLIENT LIST shows its clients"))
 }
 
 /// Stops replication with `REPLICAOF KEEP DATA`. Unlike `NO ONE`, this is rejected if the target
@@ -225,7 +225,7 @@ fn cut_over(
         .try_for_each(|it| ReplicaRequirement::IMPOSSIBLE.apply(&mut it.link));
     let outcome = stopped.and_then(|()| await_last_writes(source, target, &interrupted));
     // Check `maxmemory` again, because the final writes may have pushed the data over the limit.
-    let mut outcome = outcome.and_then(|()| data_limit::check(target, migrate));
+    let mut outcome = outcome.and_then(|()| data_limit::check_within_maxmemory(target, migrate));
     if outcome.is_ok() {
         let Err(failure) = end_following(target) else { return Ok(()) };
         // A cluster may have committed the promotion despite reporting an error, so only a
@@ -251,7 +251,7 @@ fn cut_over(
 fn cannot_stop_writes(link: &ServerConnection) -> Failure {
     let advice = "it must allow CONFIG; otherwise stop its writers, and add --writers-stopped";
     Failure::new(Exit::Refused, format!("cannot stop writes to {}", link.name()))
-        .with_hint_for(Exit::Refused, advice)
+        .with_hint_if_exit_code(Exit::Refused, advice)
 }
 
 fn await_last_writes(
@@ -277,5 +277,5 @@ fn await_last_writes(
     }
     let text = format!("{} has not caught up", target.link.name());
     Err(Failure::new(Exit::Unreachable, text)
-        .with_hint_for(Exit::Unreachable, "clients still use the old server: try again"))
+        .with_hint_if_exit_code(Exit::Unreachable, "clients still use the old server: try again"))
 }

@@ -10,7 +10,7 @@ use super::servers::{MigrationSource, MigrationTarget, get_setting};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
 use crate::output::{OutputStyle, pluralize};
-use crate::remote::{CommandAccess, ServerConnection, ServerKind, search_indexes};
+use crate::remote::{CommandAccess, ServerConnection, ServerKind, list_search_index_names};
 
 /// Describes the indexes that the target cannot create, or returns `None` if it supports them all.
 pub(super) fn describe_unsupported_indexes(
@@ -24,7 +24,7 @@ pub(super) fn describe_unsupported_indexes(
     }
     master.link.select(0)?;
     let mut problems = Vec::new();
-    for name in search_indexes(&mut master.link)? {
+    for name in list_search_index_names(&mut master.link)? {
         let ask = |command: &Command| master.link.try_query(command, CommandAccess::Reads);
         let why = match SearchIndex::fetch(&name, ask)? {
             _ if master.info.get("valkey_version").is_some() => {
@@ -57,7 +57,7 @@ pub(super) fn wait_for_index_builds(
     for link in [&mut old_server, &mut new_server] {
         link.select(0)?;
     }
-    let names = search_indexes(&mut old_server)?;
+    let names = list_search_index_names(&mut old_server)?;
     let count = names.len();
     let mut problems = Vec::new();
     for name in names {
@@ -76,7 +76,7 @@ pub(super) fn wait_for_index_builds(
         return Ok(count);
     }
     let advice = "repeat this command if an index has just changed; `migrate URL --allow-loss` accepts the loss";
-    Err(Failure::new(Exit::Input, text).with_hint_for(Exit::Input, advice))
+    Err(Failure::new(Exit::Input, text).with_hint_if_exit_code(Exit::Input, advice))
 }
 
 /// Waits until an index is fully built, and returns its description or the server's error.

@@ -72,7 +72,7 @@ pub fn run(arguments: &MigrateArgs, context: &Context, output: &mut Output) -> R
     follow(&source, &mut target)?;
     await_snapshot(&mut target)?;
     let lag = await_catching_up(&mut source, &mut target)?;
-    data_limit::check(&mut target, arguments)?;
+    data_limit::check_within_maxmemory(&mut target, arguments)?;
     indexes::wait_for_index_builds(&source, &mut target, output.style())?;
     let finish = endpoint.command_line().append_unquoted("migrate finish");
     let text = format!(

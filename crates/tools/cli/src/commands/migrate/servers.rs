@@ -90,7 +90,9 @@ impl MigrationSource {
                     link.name()
                 );
                 let advice = "stop its writers, and copy it with `aryavarth import --from`";
-                return Err(Failure::new(Exit::Refused, text).with_hint_for(Exit::Refused, advice));
+                return Err(
+                    Failure::new(Exit::Refused, text).with_hint_if_exit_code(Exit::Refused, advice)
+                );
             }
             _ => vec![named.clone()],
         };
@@ -127,7 +129,7 @@ impl Master {
             // A replica cannot be the source, because it may be stale and writes to its master
             // could not be blocked.
             let failure = Failure::new(Exit::Refused, format!("{} is a replica", link.name()));
-            return Err(failure.with_hint_for(Exit::Refused, "name its master in the URL"));
+            return Err(failure.with_hint_if_exit_code(Exit::Refused, "name its master in the URL"));
         }
         Ok(Master { link, info })
     }
@@ -138,7 +140,8 @@ impl Master {
         let position = position.filter(|_| info.get("role") == Some("master"));
         let (history, offset) = position.ok_or_else(|| {
             let text = format!("{} is no master any more", self.link.name());
-            Failure::new(Exit::Refused, text).with_hint_for(Exit::Refused, "repeat this command")
+            Failure::new(Exit::Refused, text)
+                .with_hint_if_exit_code(Exit::Refused, "repeat this command")
         })?;
         let slots = (self.info.mode() == Some("cluster")).then(|| self.slots()).transpose()?;
         Ok(ReplicationPosition { history: history.to_owned(), offset, slots })
@@ -184,8 +187,10 @@ impl MigrationTarget {
             ServerKind::Redis => {
                 let failure =
                     Failure::new(Exit::Refused, format!("{} is no Aryavarth", link.name()));
-                return Err(failure
-                    .with_hint_for(Exit::Refused, "name the server that takes over with --to"));
+                return Err(failure.with_hint_if_exit_code(
+                    Exit::Refused,
+                    "name the server that takes over with --to",
+                ));
             }
         };
         let nodes = status.iter().flat_map(|status| &status.nodes);
@@ -302,7 +307,9 @@ impl MigrationTarget {
                 .is_some_and(|slots| Info::subfield(master, "slots") != Some(slots))
             {
                 let failure = Failure::new(Exit::Refused, "slots of the old cluster are moving");
-                return Err(failure.with_hint_for(Exit::Refused, "try again when they have moved"));
+                return Err(
+                    failure.with_hint_if_exit_code(Exit::Refused, "try again when they have moved")
+                );
             }
             let applied = Info::subfield(master, "offset").and_then(|offset| offset.parse().ok());
             Ok(position.offset.saturating_sub(applied.unwrap_or(0)))
@@ -311,10 +318,11 @@ impl MigrationTarget {
     }
 
     pub fn not_replicating_error(&self) -> Failure {
-        Failure::new(Exit::Refused, format!("{} follows no Redis", self.link.name())).with_hint_for(
-            Exit::Refused,
-            "if `migrate finish` has run before, the move is complete",
-        )
+        Failure::new(Exit::Refused, format!("{} follows no Redis", self.link.name()))
+            .with_hint_if_exit_code(
+                Exit::Refused,
+                "if `migrate finish` has run before, the move is complete",
+            )
     }
 
     pub fn link_down_error(&self, info: &Info) -> Failure {
@@ -326,7 +334,7 @@ impl MigrationTarget {
         if why.to_ascii_lowercase().contains("psync") {
             advice += ", and copy the keys with `aryavarth import --from`, which needs no PSYNC";
         }
-        Failure::new(Exit::Unreachable, text).with_hint_for(Exit::Unreachable, advice)
+        Failure::new(Exit::Unreachable, text).with_hint_if_exit_code(Exit::Unreachable, advice)
     }
 }
 

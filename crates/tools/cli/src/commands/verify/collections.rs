@@ -40,7 +40,10 @@ impl InconsistentCollection {
 
 /// Checks the consistency of all large collections, without modifying the store. Its files must
 /// already be known to be intact.
-pub(super) fn check(context: &Context, directory: &Path) -> Result<Vec<InconsistentCollection>> {
+pub(super) fn find_inconsistent_collections(
+    context: &Context,
+    directory: &Path,
+) -> Result<Vec<InconsistentCollection>> {
     let store =
         match KvStore::open_with(directory, context.read_options().access(StoreAccess::ReadOnly)) {
             // A store in the legacy KVS1 format has no collections to check.

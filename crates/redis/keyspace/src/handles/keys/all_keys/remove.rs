@@ -120,7 +120,7 @@ fn keys_in_transaction(
     each_entry(data, &ScanRequester::from_context(cx), |entry| {
         if KeyScope::All.contains(entry.key) && view.exists_in_overlay(entry.key, now).is_none() {
             *bytes += entry.key.len() + RECORD_OVERHEAD;
-            charged = cx.check_memory();
+            charged = cx.check_memory_budget();
             keys.push(entry.key.to_vec());
         }
         if *bytes <= MAX_BYTES && charged.is_ok() {

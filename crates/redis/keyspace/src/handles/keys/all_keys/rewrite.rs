@@ -184,13 +184,13 @@ fn max_batch_bytes(store: &KvStore) -> usize {
     // limit the size of every batch accordingly, including batches written while there is still
     // room.
     let may_fill_disk = |free: u64| store.is_replicated() && free / 2 < store.stats().log_bytes;
-    match store.space() {
+    match store.disk_space_stats() {
         Ok(space) if space.fullness > DiskFullness::Ample || may_fill_disk(space.free) => {
             usize::try_from(space.reserved / RESERVED_PART).unwrap_or(usize::MAX).max(MIN_BYTES)
         }
         // Limit the batch even if free space is ample, because the tombstones for many small keys
         // could still use it all up.
-        _ => usize::try_from(store.available_space().now(SpaceClaim::Growth) / 2)
+        _ => usize::try_from(store.available_space().available_now(SpaceClaim::Growth) / 2)
             .unwrap_or(usize::MAX)
             .max(MIN_BYTES),
     }

@@ -85,7 +85,7 @@ impl ListTransfer {
             let added: usize = items.iter().map(|item| item.value.len() + ITEM_OVERHEAD).sum();
             let existing = if other.exists() { other.unsaved_size().1 } else { 0 };
             let sizes = [(target, existing + added), list.unsaved_size()];
-            cx.batch_limits().check_writes(sizes.into_iter())?;
+            cx.batch_limits().check_writes_fit(sizes.into_iter())?;
             cx.write_atomically(|cx| {
                 push_onto(cx, &mut other, self.to, &items)?;
                 list.remove_items(cx, &items)?;

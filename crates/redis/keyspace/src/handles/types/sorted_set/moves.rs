@@ -71,9 +71,11 @@ impl SortedSetHandle<'_, '_, '_> {
             changes_target |= to.get(cx, member)? != Some(score);
             to.put(cx, member, score)?;
         }
-        cx.batch_limits().check_writes([from.unsaved_size(), to.unsaved_size()].into_iter())?;
+        cx.batch_limits().check_writes_fit([from.unsaved_size(), to.unsaved_size()].into_iter())?;
         cx.write_atomically(|cx| {
-            from.save(cx, (KeyEvents::SORTED_SET, event), |it| it.remove_scores(names(&moved)))?;
+            from.save(cx, (KeyEvents::SORTED_SET, event), |it| {
+                it.remove_sorted_set_members(names(&moved))
+            })?;
             if changes_target {
                 to.save(cx, (KeyEvents::SORTED_SET, "zadd"), |it| it.set_scores(scores))?;
             }

@@ -41,7 +41,7 @@ pub struct NewEntry<'e> {
 }
 
 /// Returns the configured size limits for new stream blocks.
-pub fn block_size(cx: &Context<'_, '_>) -> BlockSizeLimits {
+pub fn block_size_limits(cx: &Context<'_, '_>) -> BlockSizeLimits {
     let hot = cx.config().hot_settings();
     BlockSizeLimits { entries: hot.stream_node_max_entries(), bytes: hot.stream_node_max_bytes() }
 }
@@ -65,7 +65,7 @@ pub(super) fn last_chunk_for_append(
     let copy =
         |value: &[u8]| Some(Block::from_element(first_id, value)?.copy_with_spare_capacity());
     let last = elements.read(&ElementKey::Block(first_id).full_key(collection), copy)?;
-    cx.check_memory().map(|()| last.flatten())
+    cx.check_memory_budget().map(|()| last.flatten())
 }
 
 /// Adds an entry to a stream's last piece, as returned by [`last_chunk_for_append`], or to a new
@@ -83,7 +83,7 @@ pub(super) fn append(
     }
     let stored_id = last.first_id;
     stream.insert_block_piece(last);
-    stream.append_with_block_size(block_size(cx), id, entry.fields);
+    stream.append_with_block_size(block_size_limits(cx), id, entry.fields);
     let state = stream.encode_state();
     let piece = stream.into_last_piece().ok_or(MALFORMED)?;
     let first_id = piece.first_id;
@@ -94,7 +94,7 @@ pub(super) fn append(
         |cx| {
             // Add the key's length to leave room for the stream's metadata records.
             let bytes = 2 * piece_key.len() + state.len() + value.len() + key.len();
-            cx.batch_limits().check_elements(4, bytes)?;
+            cx.batch_limits().check_elements_fit(4, bytes)?;
             let mut elements = Elements::open_stream(cx, collection);
             // Write the element that holds the new entry last, so that the next append can
             // overwrite that element in the open batch.

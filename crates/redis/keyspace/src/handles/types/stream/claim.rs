@@ -1,7 +1,7 @@
 //! Transfers ownership of a group's pending entries to another consumer, as `XCLAIM` and
 //! `XAUTOCLAIM` do.
 
-use aryavarth_types::stream::{Entry, Group, Groups, PendingEntry, StreamId};
+use aryavarth_types::stream::{Group, Groups, PendingEntry, StreamBlockEntry, StreamId};
 
 use super::group::{find_or_add_consumer, no_such_key_or_group_error, update_last_seen_time};
 use super::read::reserve_memory_for_pending;
@@ -59,7 +59,7 @@ impl ConsumerGroupHandle<'_, '_, '_> {
         consumer: &[u8],
         ids: &[StreamId],
         claim: impl FnOnce() -> Result<ClaimOptions, CommandError>,
-        mut take: impl FnMut(&Entry<'_>, &ClaimOptions),
+        mut take: impl FnMut(&StreamBlockEntry<'_>, &ClaimOptions),
     ) -> CommandResult {
         let mut claimant =
             Claimant::open(self, consumer, StreamLoadScope::Pending(self.name, ids))?;
@@ -82,7 +82,7 @@ impl ConsumerGroupHandle<'_, '_, '_> {
         consumer: &[u8],
         (from, count): (StreamId, usize),
         claim: &ClaimOptions,
-        mut take: impl FnMut(&Entry<'_>, &ClaimOptions),
+        mut take: impl FnMut(&StreamBlockEntry<'_>, &ClaimOptions),
     ) -> Result<(StreamId, Vec<StreamId>), CommandError> {
         let attempts = count * ATTEMPTS;
         let range = PendingRange { from, count: attempts + 1, ..PendingRange::ALL };
@@ -156,7 +156,7 @@ impl Claimant {
         &mut self,
         id: StreamId,
         claim: &ClaimOptions,
-        take: impl FnOnce(&Entry<'_>, &ClaimOptions),
+        take: impl FnOnce(&StreamBlockEntry<'_>, &ClaimOptions),
     ) -> ClaimOutcome {
         let group = &mut self.group;
         let consumer = self.consumer;

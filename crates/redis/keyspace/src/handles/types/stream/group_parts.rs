@@ -94,7 +94,7 @@ impl StreamEditor {
         let mut elements = Elements::open_stream(cx, id);
         let mut count = |(from, to): (Vec<u8>, Vec<u8>)| {
             elements
-                .count_between(CollectionPart::Stream, &from, Some(&to))
+                .count_in_suffix_range(CollectionPart::Stream, &from, Some(&to))
                 .map(|count| count as usize)
         };
         let consumers = count(list.consumer_key_range())?;
@@ -375,7 +375,7 @@ impl StreamEditor {
         let Some((id, list)) = self.stored_list(group) else { return Ok(0) };
         let (from, to) = list.key_range();
         let mut elements = Elements::open_stream(cx, id);
-        Ok(elements.count_between(CollectionPart::Stream, &from, Some(&to))? as usize)
+        Ok(elements.count_in_suffix_range(CollectionPart::Stream, &from, Some(&to))? as usize)
     }
 
     /// Loads the pending entries of a consumer that is about to be removed. If the other consumers

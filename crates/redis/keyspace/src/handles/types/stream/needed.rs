@@ -3,7 +3,7 @@
 use aryavarth_types::list::ListEnd;
 use aryavarth_types::stream::StreamId;
 
-use super::producers::count_messages;
+use super::producers::count_producers_and_messages;
 use super::{PendingRange, StreamEditor};
 use crate::Context;
 use crate::error::CommandResult;
@@ -82,7 +82,7 @@ impl StreamEditor {
             StreamLoadScope::Deleted(ids) => self.load_for_deletion(cx, ids),
             StreamLoadScope::Range(range) => self.load_range(cx, range),
             StreamLoadScope::Group(group) => self.load_group(cx, group),
-            StreamLoadScope::MessageTotals(now) => count_messages(self, cx, now),
+            StreamLoadScope::MessageTotals(now) => count_producers_and_messages(self, cx, now),
             StreamLoadScope::Groups => self.load_groups(cx),
             StreamLoadScope::GroupTotals => {
                 self.each_group(cx, StreamEditor::count_consumers_and_pending)

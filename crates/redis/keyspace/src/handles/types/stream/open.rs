@@ -292,8 +292,10 @@ impl StreamEditor {
                         && difference.fit_into_batch(cx, key, id)?)
                 {
                     if difference.len() > 0 {
-                        cx.batch_limits()
-                            .check_elements(difference.len() + 2, difference.bytes() + key.len())?;
+                        cx.batch_limits().check_elements_fit(
+                            difference.len() + 2,
+                            difference.bytes() + key.len(),
+                        )?;
                     }
                     difference.apply::<Stream<'static>>(cx, id)?;
                     cx.publish_element_change(key, id, event);

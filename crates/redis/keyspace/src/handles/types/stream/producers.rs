@@ -7,8 +7,8 @@
 use aryavarth_types::elements::{CollectionId, CollectionPart};
 use aryavarth_types::list::ListEnd;
 use aryavarth_types::stream::{
-    IdempotentMessage, IdempotentProducers, MAX_MESSAGE_ID_LENGTH, MessageIndex, MessageRetention,
-    ProducerCounts, RequestedId, StreamId, TrackedMessage,
+    IdempotentMessage, IdempotentProducers, MAX_MESSAGE_ID_LENGTH, MessageIndexKind,
+    MessageRetention, ProducerCounts, RequestedId, StreamId, TrackedMessage,
 };
 
 use super::{MissingStreamPolicy, NewEntry, StreamEditor, StreamHandle, next_id};
@@ -142,9 +142,9 @@ fn look_up_message(
         && let sent = TrackedMessage::new(epoch, message, StreamId::MIN)
         && sent.fits_in_element_key()
         && let Some(value) = Elements::open_stream(cx, collection)
-            .get(CollectionPart::Stream, &sent.key_suffix(MessageIndex::Name))?
+            .get(CollectionPart::Stream, &sent.key_suffix(MessageIndexKind::Name))?
     {
-        insert_sent(stream, sent.with_value(MessageIndex::Name, &value).ok_or(MALFORMED)?)?;
+        insert_sent(stream, sent.with_value(MessageIndexKind::Name, &value).ok_or(MALFORMED)?)?;
     }
     let Some(producers) = &stream.value.producers else { return Ok(None) };
     Ok(producers
@@ -211,13 +211,13 @@ fn load_sent(
 /// Marks all records that track an idempotent message as loaded. Only one of these records has to
 /// be read from the store, because the contents of the others can be derived from it.
 fn insert_sent(stream: &mut StreamEditor, sent: TrackedMessage<'_>) -> CommandResult {
-    MessageIndex::ALL
+    MessageIndexKind::ALL
         .into_iter()
         .try_for_each(|by| stream.insert_value(sent.key_suffix(by), sent.element_value(by)))
 }
 
 /// Counts the producers and messages of a large stream without loading them.
-pub(super) fn count_messages(
+pub(super) fn count_producers_and_messages(
     stream: &mut StreamEditor,
     cx: &mut Context<'_, '_>,
     now: u64,
@@ -246,7 +246,7 @@ fn count(
     collection: CollectionId,
     (from, to): &(Vec<u8>, Vec<u8>),
 ) -> Result<usize, CommandError> {
-    Ok(Elements::open_stream(cx, collection).count_between(
+    Ok(Elements::open_stream(cx, collection).count_in_suffix_range(
         CollectionPart::Stream,
         from,
         Some(to),

@@ -1,6 +1,8 @@
 //! Delivers entries to a consumer of a group.
 
-use aryavarth_types::stream::{Entry, Group, Groups, PendingEntry, Stream, StreamBounds, StreamId};
+use aryavarth_types::stream::{
+    Group, Groups, PendingEntry, Stream, StreamBlockEntry, StreamBounds, StreamId,
+};
 use aryavarth_write_path::planted;
 
 use super::group::{find_or_add_consumer, update_last_seen_time};
@@ -44,7 +46,7 @@ pub struct GroupReader<'a> {
 pub struct DeliveredEntry<'e> {
     pub id: StreamId,
     /// The entry itself, or `None` if it was deleted after its last delivery.
-    pub entry: Option<Entry<'e>>,
+    pub entry: Option<StreamBlockEntry<'e>>,
     /// For a claimed entry, the milliseconds since its last delivery and its previous delivery
     /// count.
     pub claimed: Option<(i64, i64)>,
@@ -177,7 +179,7 @@ fn save_all(cx: &mut Context<'_, '_>, mut streams: Vec<Held<'_>>) -> CommandResu
         held.found.value.restore_groups(std::mem::take(&mut held.groups));
     }
     if streams.len() > 1 {
-        cx.batch_limits().check_writes(
+        cx.batch_limits().check_writes_fit(
             streams.iter().map(|held| (held.key, held.found.pending_write_bytes())),
         )?;
         return cx.write_atomically(|cx| streams.into_iter().try_for_each(|held| held.save(cx)));

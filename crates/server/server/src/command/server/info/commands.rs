@@ -52,7 +52,7 @@ pub(super) fn write_stats_section(page: &mut Page, server: &Server) {
     page.line("pubsub_channels", registry.len(SubscriptionKind::Channel));
     page.line("pubsub_patterns", registry.len(SubscriptionKind::Pattern));
     page.line("pubsubshard_channels", registry.len(SubscriptionKind::Shard));
-    let tracking = server.notifier.tracking().size();
+    let tracking = server.notifier.tracking().stats();
     page.line("tracking_total_keys", tracking.keys);
     page.line("tracking_total_items", tracking.items);
     page.line("tracking_total_prefixes", tracking.prefixes);

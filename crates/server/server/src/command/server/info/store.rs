@@ -21,7 +21,8 @@ pub(super) fn write_persistence_section(page: &mut Page, server: &Server) {
     let store = server.data.store_stats();
     let log = &server.log.metrics;
     let status = |ok| if ok { "ok" } else { "err" };
-    let last_seconds = checkpoints.last_save_seconds().map_or(-1, |seconds| seconds as i64);
+    let last_seconds =
+        checkpoints.last_save_duration_seconds().map_or(-1, |seconds| seconds as i64);
     let refused = page.refused.clone();
     page.heading("Persistence");
     let loading = &server.loading;

@@ -269,7 +269,7 @@ impl ReplicationFeed {
 
     fn add_signal(&self, history: &mut History, command: &[u8]) {
         if history.stored.is_some() {
-            history.queue_message(command);
+            history.enqueue_message(command);
             self.acknowledged.notify_all();
         } else if self.is_enabled() {
             history.append_signal(ReplicaSignal::Message, command);

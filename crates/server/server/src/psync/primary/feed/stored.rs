@@ -120,7 +120,7 @@ impl History {
             && !self.replicas.iter().any(|it| it.phase.needs_backlog())
     }
 
-    pub(super) fn queue_message(&mut self, command: &[u8]) {
+    pub(super) fn enqueue_message(&mut self, command: &[u8]) {
         let Some(stored) = &mut self.stored else { return };
         if stored.messages.len() as u64 <= self.max_lag {
             stored.messages.extend_from_slice(command);
