@@ -72,7 +72,7 @@ pub struct InProgressChange {
 #[inline]
 pub(super) fn is_change_capture_enabled(cx: &Context<'_, '_>) -> bool {
     cx.data().write_queues.observers().needs_replication_commands()
-        && !cx.access.database.is_staged()
+        && !cx.access.database().is_staged()
 }
 
 impl ChangeCommands {
@@ -157,13 +157,13 @@ impl ChangeCommands {
         describe: impl FnOnce(&mut ChangeDescription<'_>),
     ) -> ChangeCommands {
         // A nested change is already covered by the description of the enclosing one.
-        if !is_change_capture_enabled(cx) || cx.access.change.is_some() {
+        if !is_change_capture_enabled(cx) || cx.access.current_change().is_some() {
             return ChangeCommands::UNDESCRIBED;
         }
         match ChangeDescription::build(cx, key, describe) {
             // A command that has already written must not fail, so fall back to sending the whole
             // value.
-            Err(_) if cx.access.has_written => ChangeCommands::UNDESCRIBED,
+            Err(_) if cx.access.has_written() => ChangeCommands::UNDESCRIBED,
             described => ChangeCommands(described.map(|it| it.map(|commands| (reach, commands)))),
         }
     }
@@ -179,12 +179,11 @@ impl ChangeCommands {
     ) -> Result<R, CommandError> {
         let described = self.0?;
         if let Some((reach, _)) = described {
-            cx.access.change =
-                Some(InProgressChange { reach, first_note: None, is_removal: false });
+            cx.access.begin_change(InProgressChange { reach, first_note: None, is_removal: false });
         }
         let outcome = work(cx);
         if let Some((_, commands)) = described {
-            let is_whole = outcome.is_ok() && cx.access.refused_write.is_none();
+            let is_whole = outcome.is_ok() && !cx.access.has_refused_write();
             end(cx, is_whole.then_some(commands));
         }
         outcome
@@ -194,8 +193,7 @@ impl ChangeCommands {
 /// Finishes the change that is in progress, and attaches the replication `commands` that describe
 /// it to the batch. `commands` is `None` if the change failed.
 fn end(cx: &mut Context<'_, '_>, commands: Option<EncodedCommands>) {
-    let Some(InProgressChange { first_note: Some(first), is_removal, .. }) =
-        cx.access.change.take()
+    let Some(InProgressChange { first_note: Some(first), is_removal, .. }) = cx.access.end_change()
     else {
         return;
     };
@@ -217,7 +215,7 @@ fn end(cx: &mut Context<'_, '_>, commands: Option<EncodedCommands>) {
 /// change is open.
 fn begin_write(cx: &mut Context<'_, '_>) -> Option<ChangeExtent> {
     let notes = cx.queue().annotations().len();
-    let change = cx.access.change.as_mut()?;
+    let change = cx.access.current_change()?;
     change.first_note.get_or_insert(notes);
     Some(change.reach)
 }
@@ -232,7 +230,9 @@ pub(super) fn capture_record_write(cx: &mut Context<'_, '_>, key: &[u8], effect:
         (Some(ChangeExtent::Keys), WriteEffect::Remove)
         | (Some(ChangeExtent::Whole), WriteEffect::Set { .. }) => return,
         (Some(_), WriteEffect::Remove) => {
-            cx.access.change.iter_mut().for_each(|change| change.is_removal = true);
+            if let Some(change) = cx.access.current_change() {
+                change.is_removal = true;
+            }
             removal()
         }
         (Some(_), WriteEffect::Set { .. }) => match cx.find(key, |_| ()) {

@@ -116,7 +116,7 @@ impl<'e, 'c, 's> Elements<'e, 'c, 's> {
         parts: PrimaryPartRange,
     ) -> Self {
         debug_assert!(
-            cx.sees_uncommitted_writes() || cx.access.records_lock.is_some(),
+            cx.sees_uncommitted_writes() || cx.access.holds_apply_lock(),
             "nothing changes the collection"
         );
         Elements { cx, id, parts }
@@ -142,8 +142,8 @@ impl<'s> Elements<'_, '_, 's> {
         // it can no longer be restarted.
         let may_move = !self.cx.spec.may_write() && self.cx.work_budget().can_be_offloaded();
         let longest = if may_move { LARGE_VALUE_BYTES } else { usize::MAX };
-        let snapshot = self.cx.access.snapshot.clone();
-        let waiting = self.cx.access.attempt.disk_wait_policy();
+        let snapshot = self.cx.access.snapshot().cloned();
+        let waiting = self.cx.access.non_blocking_attempt().disk_wait_policy();
         CommittedElements {
             keyspace: self.cx.data().databases.elements_keyspace(),
             snapshot,
@@ -189,7 +189,7 @@ impl<'s> Elements<'_, '_, 's> {
             BlockReadError::Store(error) => self.cx.report_read_error(*error),
             BlockReadError::Malformed => MALFORMED,
         };
-        if self.cx.access.has_written { self.abort_command(error) } else { error }
+        if self.cx.access.has_written() { self.abort_command(error) } else { error }
     }
 
     /// Returns the write queue that holds the uncommitted changes, or `None` on a follower.

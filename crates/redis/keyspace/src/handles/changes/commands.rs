@@ -46,7 +46,8 @@ impl ChangeDescription<'_> {
         // only for the copy that the change stream or replication feed makes later.
         let charge = &mut |bytes: usize| {
             described += bytes;
-            fits = fits && (described < UNCHARGED_BYTES || cx.access.memory.reserve(described));
+            fits = fits
+                && (described < UNCHARGED_BYTES || cx.access.memory_meter().reserve(described));
             fits
         };
         let mut description =

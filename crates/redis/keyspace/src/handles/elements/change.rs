@@ -137,7 +137,7 @@ impl Elements<'_, '_, '_> {
     /// Marks the command as failed, so that its partial writes are rolled back when it finishes.
     #[cold]
     pub(in crate::handles) fn abort_command(&mut self, error: CommandError) -> CommandError {
-        (self.cx.access.refused_write, self.cx.access.is_torn) = (Some(error.clone()), true);
+        self.cx.access.abort_command(error.clone());
         error
     }
 }

@@ -37,7 +37,7 @@ impl Elements<'_, '_, '_> {
     /// Fails if the store cannot be read, or if the elements exceed 512 MiB. The limit exists
     /// because the copies stay in memory until they are committed.
     pub fn copy_to(&mut self, destination: CollectionId) -> CommandResult {
-        if self.cx.access.attempt.is_running() {
+        if self.cx.access.non_blocking_attempt().is_running() {
             // Read all elements first, so that any cache miss aborts the attempt before it has
             // written anything. The copy may span several batches, and a batch cannot be rolled
             // back once it has been proposed.

@@ -56,7 +56,7 @@ fn draw(
     let mut misses = 0;
     while drawn.len() < count && misses < MAX_MISSES {
         if !drawn.is_empty() {
-            elements.cx.access.reader.run_while_unpinned(|| ());
+            elements.cx.access.with_paused_reader(|| ());
         }
         let wanted = count.min(drawn.len() + LOOKUPS_PER_VERSION);
         elements.in_blocks(|blocks| {

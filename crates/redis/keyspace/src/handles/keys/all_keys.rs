@@ -89,7 +89,7 @@ fn offload(
     job: impl FnOnce(&Data, &mut Reply<'_>) -> CommandResult + Send + 'static,
 ) -> CommandResult {
     if cx.mode == CommandMode::Transaction {
-        cx.access.attempt.require_blocking_reads()?;
+        cx.access.non_blocking_attempt().require_blocking_reads()?;
     }
     cx.offload(reply, job)
 }

@@ -37,7 +37,7 @@ impl BatchLimits<'_, '_, '_> {
     pub fn check_write(&mut self, key: &[u8], value_length: usize) -> CommandResult {
         crate::handles::request::opening::check_key_access(self.cx, key, KeyOpenMode::Write)?;
         self.cx.work_budget().declare_bytes_to_copy(value_length)?;
-        let hot = self.cx.access.data.config.hot_settings();
+        let hot = self.cx.access.data().config.hot_settings();
         let longest_key = hot.max_key_length();
         let longest_value = hot.max_value_length();
         let is_long =
@@ -50,7 +50,7 @@ impl BatchLimits<'_, '_, '_> {
             return Ok(());
         }
         let first = self.cx.call.first_own;
-        let keyspace = self.cx.access.keyspace.number();
+        let keyspace = self.cx.access.keyspace().number();
         let freed = self.cx.queue().replaced_byte_count(first, keyspace, key, value_length);
         if self.has_room(record, record, freed) { Ok(()) } else { Err(WRITE_TOO_LARGE) }
     }
@@ -60,7 +60,7 @@ impl BatchLimits<'_, '_, '_> {
     /// allows such a value to be repaired or given a new deadline anyway.
     #[cold]
     fn has_value_at_least(&mut self, key: &[u8], length: usize) -> Result<bool, CommandError> {
-        if self.cx.access.data.cluster.is_none() {
+        if self.cx.access.data().cluster.is_none() {
             return Ok(false);
         }
         Ok(self.cx.read(key, |entry| entry.value.len())?.is_some_and(|known| known >= length))
@@ -79,16 +79,14 @@ impl BatchLimits<'_, '_, '_> {
             total += last;
         }
         self.cx.work_budget().declare_bytes_to_copy(total as usize)?;
-        self.cx.access.unwritten = total;
+        self.cx.access.reserve_batch_bytes(total);
         self.check_room(total, last)
     }
 
     /// Accounts for a write of `length` bytes to `key`. Returns how many of the bytes approved by
     /// [`check_writes_fit`](BatchLimits::check_writes_fit) remain to be written afterwards.
     pub(crate) fn consume_reserved_bytes(&mut self, key: &[u8], length: usize) -> u64 {
-        let left = self.cx.access.unwritten.saturating_sub(record(key, length));
-        self.cx.access.unwritten = left;
-        left
+        self.cx.access.consume_batch_bytes(record(key, length))
     }
 
     /// Checks that a single batch has room to remove the key `from` and to write `length` bytes to
@@ -117,8 +115,8 @@ impl BatchLimits<'_, '_, '_> {
     }
 
     /// Checks that an element of `length` bytes fits into an otherwise empty batch.
-    pub(crate) fn check_element_fits(&self, length: usize) -> CommandResult {
-        let is_clustered = self.cx.access.data.cluster.is_some();
+    pub(crate) fn check_element(&self, length: usize) -> CommandResult {
+        let is_clustered = self.cx.access.data().cluster.is_some();
         if is_clustered && length as u64 > MAX_CLUSTERED { Err(WRITE_TOO_LARGE) } else { Ok(()) }
     }
 
@@ -151,7 +149,7 @@ impl BatchLimits<'_, '_, '_> {
         if total == 0 {
             return Ok(true);
         }
-        let is_first = std::mem::take(&mut self.cx.access.may_make_room);
+        let is_first = self.cx.access.take_permission_to_make_room();
         if self.has_room(total, last, 0) {
             return Ok(true);
         }
@@ -203,7 +201,7 @@ impl BatchLimits<'_, '_, '_> {
         };
         // Only values written before the store joined a cluster can be this long.
         let is_old = last_record_bytes > MAX_CLUSTERED_VALUE + (1 << 20);
-        match self.cx.access.data.cluster {
+        match self.cx.access.data().cluster {
             Some(_) => all <= MAX_CLUSTERED || (is_old && before_last <= MAX_CLUSTERED),
             None => all <= MAX_WRITTEN && before_last <= MAX_BEFORE_LAST,
         }

@@ -44,8 +44,8 @@ impl<'s> Context<'_, 's> {
     /// because a command cannot be rejected once it has started writing.
     #[inline]
     pub(in crate::handles) fn check_element_memory(&mut self) -> CommandResult {
-        let used = self.access.memory.used_bytes();
-        if used > MAX_SMALL_REQUEST_BYTES && self.spec.may_write() && !self.access.has_written {
+        let used = self.access.memory_meter().used_bytes();
+        if used > MAX_SMALL_REQUEST_BYTES && self.spec.may_write() && !self.access.has_written() {
             return self.charge_write(used);
         }
         self.check_memory_budget()
@@ -66,8 +66,9 @@ impl<'s> Context<'_, 's> {
 
     #[inline]
     fn admit(&mut self, take: impl FnOnce(&mut MemoryMeter<'s>) -> bool) -> CommandResult {
-        let memory = &mut self.access.memory;
-        let fits = if self.access.has_written { memory.without_limit(take) } else { take(memory) };
+        let has_written = self.access.has_written();
+        let memory = self.access.memory_meter();
+        let fits = if has_written { memory.without_limit(take) } else { take(memory) };
         if fits { Ok(()) } else { Err(NO_MEMORY) }
     }
 
@@ -77,12 +78,12 @@ impl<'s> Context<'_, 's> {
         &mut self,
         work: impl FnOnce(&mut Self, &mut MemoryMeter<'s>) -> R,
     ) -> R {
-        let mut memory = self.access.memory.split_off();
-        let done = match self.access.has_written {
+        let mut memory = self.access.memory_meter().split_off();
+        let done = match self.access.has_written() {
             true => memory.without_limit(|memory| work(self, memory)),
             false => work(self, &mut memory),
         };
-        self.access.memory.merge(memory);
+        self.access.memory_meter().merge(memory);
         done
     }
 
@@ -105,7 +106,7 @@ impl<'s> Context<'_, 's> {
         if self.data().config.hot_settings().max_client_memory().is_some() {
             // Allow twice the size of the copies, because memory is measured by allocated capacity,
             // and a buffer may be only half full.
-            self.access.memory.raise_allowance(2 * argument_copy_bytes(args));
+            self.access.memory_meter().raise_allowance(2 * argument_copy_bytes(args));
         }
         if args.total_bytes() > LARGE_WRITE_BYTES {
             self.charge_write(args.total_bytes())

@@ -103,12 +103,12 @@ impl WorkBudget<'_, '_, '_> {
     /// thread.
     #[inline]
     pub(crate) fn declare_element_reads(&mut self, count: u64) -> CommandResult {
-        let reads = &self.cx.access.element_reads;
+        let reads = self.cx.access.element_reads();
         if reads.count.saturating_add(count as usize) <= reads.most {
             return Ok(());
         }
         if !self.is_command_offloadable()
-            && self.cx.access.thread != ExecutionThread::WorkerInMovableUnit
+            && self.cx.access.execution_thread() != ExecutionThread::WorkerInMovableUnit
         {
             return Ok(());
         }
@@ -155,14 +155,14 @@ impl WorkBudget<'_, '_, '_> {
     /// thread.
     #[inline]
     pub(in crate::handles) fn can_be_offloaded(&self) -> bool {
-        self.cx.access.element_reads.most != usize::MAX
-            && (self.cx.access.thread == ExecutionThread::WorkerInMovableUnit
+        self.cx.access.element_reads().most != usize::MAX
+            && (self.cx.access.execution_thread() == ExecutionThread::WorkerInMovableUnit
                 || self.is_command_offloadable() && needs_only_keys(self.cx.spec))
     }
 
     /// Declares that a potentially blocking command will not block with its current arguments.
     pub fn mark_non_blocking(&mut self) {
-        self.cx.access.element_reads.may_wait = false;
+        self.cx.access.element_reads_mut().may_wait = false;
     }
 
     /// Declares work that is too slow for a worker. Call this before the work and between its
@@ -192,7 +192,7 @@ impl WorkBudget<'_, '_, '_> {
         let thread = if self.cx.mode == CommandMode::Single {
             ExecutionThread::Own
         } else {
-            self.cx.access.thread
+            self.cx.access.execution_thread()
         };
         let client = self.may_stop_on(thread).then(|| Arc::clone(self.cx.caller.flags));
         move || client.as_deref().map_or(Ok(()), check_connected)
@@ -201,19 +201,19 @@ impl WorkBudget<'_, '_, '_> {
     /// Lets the request keep running after its client is killed. Requests that run on a worker
     /// thread always behave this way.
     pub fn ignore_client_kill(&mut self) {
-        self.cx.access.outlives_client = self.cx.access.thread == ExecutionThread::Own;
+        self.cx.access.ignore_client_kill();
     }
 
     /// Returns whether the work may be cancelled when its connection closes. Replayed writes may
     /// not, because they have already been acknowledged.
     #[inline]
     pub(crate) fn is_cancellable(&self) -> bool {
-        self.may_stop_on(self.cx.access.thread)
+        self.may_stop_on(self.cx.access.execution_thread())
     }
 
     fn may_stop_on(&self, thread: ExecutionThread) -> bool {
         thread == ExecutionThread::Own
-            && !self.cx.access.outlives_client
+            && !self.cx.access.outlives_client()
             && !self.cx.caller.sender.is_trusted()
     }
 
@@ -222,7 +222,7 @@ impl WorkBudget<'_, '_, '_> {
     /// may block, because blocking requires holding the write queue lock.
     pub fn is_command_offloadable(&self) -> bool {
         self.cx.mode == CommandMode::Single
-            && !(self.cx.spec.waits_for_keys() && self.cx.access.element_reads.may_wait)
+            && !(self.cx.spec.waits_for_keys() && self.cx.access.element_reads().may_wait)
     }
 
     /// Returns whether the request is so large that the command must be offloaded from its worker
@@ -242,10 +242,10 @@ impl WorkBudget<'_, '_, '_> {
     /// were read together.
     pub(in crate::handles) fn record_element_reads(&mut self, count: usize) -> CommandResult {
         self.declare_element_reads(count as u64)?;
-        let before = self.cx.access.element_reads.count;
-        self.cx.access.element_reads.count += count;
+        let before = self.cx.access.element_reads().count;
+        self.cx.access.element_reads_mut().count += count;
         if before % REPIN_INTERVAL + count >= REPIN_INTERVAL {
-            self.cx.access.reader.run_while_unpinned(|| ());
+            self.cx.access.with_paused_reader(|| ());
             self.check_client_alive()?;
         }
         self.cx.check_element_memory()
@@ -254,15 +254,15 @@ impl WorkBudget<'_, '_, '_> {
     /// Prevents the command from being restarted on another thread. Call this before writing
     /// elements in separate batches, because a restart would write them all again.
     pub(crate) fn pin_to_current_thread(&mut self) {
-        self.cx.access.element_reads.most = usize::MAX;
+        self.cx.access.element_reads_mut().most = usize::MAX;
     }
 
     /// Marks the command as having written, after which it can no longer be restarted on another
     /// thread.
     #[inline]
     pub(crate) fn mark_not_restartable(&mut self) {
-        self.cx.access.element_reads.most = usize::MAX;
-        self.cx.access.has_written = true;
+        self.cx.access.element_reads_mut().most = usize::MAX;
+        self.cx.access.mark_written();
         self.begin_write();
     }
 
@@ -285,6 +285,6 @@ impl WorkBudget<'_, '_, '_> {
     /// Declares that the command reads keys that its key specification does not list. If such a
     /// command writes while running outside its worker thread, it locks all keys.
     pub fn declare_extra_key_reads(&mut self) {
-        self.cx.access.element_reads.has_other_keys = true;
+        self.cx.access.element_reads_mut().has_other_keys = true;
     }
 }

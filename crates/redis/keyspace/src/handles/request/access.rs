@@ -56,68 +56,66 @@ pub enum KeyView {
 /// Gives a client's commands access to the data, and holds the state that consecutive commands
 /// share.
 ///
-/// The fields are visible only to the data type handles. The server calls the methods in the order
-/// of a request's stages: it selects the replica and key view, starts executing the request, starts
-/// each command, and finishes the request.
+/// The server calls the methods in the order of a request's stages: it selects the replica and key
+/// view, starts executing the request, starts each command, and finishes the request.
 pub struct DataAccess<'s> {
-    pub(in crate::handles) data: &'s Data,
-    pub(in crate::handles) reader: Reader<'s>,
-    pub(in crate::handles) clock: ReadClock,
-    pub(in crate::handles) attempt: NonBlockingAttempt,
+    data: &'s Data,
+    reader: Reader<'s>,
+    clock: ReadClock,
+    attempt: NonBlockingAttempt,
     /// The rollback point set by the current request's first write. The write queue stays locked
     /// from then on.
     first_write: Option<RequestSavepoint>,
     /// The snapshot that a long-running command reads instead of the latest state.
-    pub(in crate::handles) snapshot: Option<Snapshot>,
+    snapshot: Option<Snapshot>,
     /// The database of the current command.
-    pub(in crate::handles) database: Database,
+    database: Database,
     /// The keyspace of the selected database, which `reader` reads from.
-    pub(in crate::handles) keyspace: &'s Keyspace,
+    keyspace: &'s Keyspace,
     /// Where the current command looks up keys. Scans and writes always use `keyspace`.
-    pub(in crate::handles) view: KeyView,
-    /// Holds the write queue lock. This is private because `reader` must be suspended while waiting
-    /// for the lock.
+    view: KeyView,
+    /// Holds the write queue lock. `reader` must be suspended while waiting for the lock.
     guard: QueueGuard<'s>,
-    pub(in crate::handles) lookups: &'s LookupCounters,
+    lookups: &'s LookupCounters,
     /// Whether a command has encountered a large collection, which suggests that the following
     /// commands will too.
-    pub(in crate::handles) has_found_collection: bool,
-    pub(in crate::handles) tally: RequestEventDeduplicator,
+    has_found_collection: bool,
+    tally: RequestEventDeduplicator,
     /// The replica that the current request reads.
-    pub(in crate::handles) source: ReadSource,
+    source: ReadSource,
     /// The lock held while a request reads several records on a follower.
-    pub(in crate::handles) records_lock: Option<RecordsLock>,
-    /// Bytes that `check_all` has approved but the current command has not written yet.
-    pub(in crate::handles) unwritten: u64,
+    records_lock: Option<RecordsLock>,
+    /// Bytes that `check_writes` has approved but the current command has not written yet.
+    unwritten: u64,
     /// Whether the open batch may be proposed to make room for the current command. `false` once
     /// the command may have written something, because all its effects must be in one batch.
-    pub(in crate::handles) may_make_room: bool,
+    may_make_room: bool,
     /// Whether the current command has written anything yet. Before its first write, a command may
     /// commit the elements of a new collection in separate, earlier batches.
-    pub(in crate::handles) has_written: bool,
+    has_written: bool,
     /// The minimum level of access to reserved disk space for the current command's writes. It is
     /// raised for scripts that Redis would allow to continue above `maxmemory`.
-    pub(in crate::handles) least_claim: SpaceClaim,
+    least_claim: SpaceClaim,
     /// Whether the current command has looked up a key. Only set while eviction tracks uses of
     /// keys.
-    pub(in crate::handles) has_looked_up: bool,
+    has_looked_up: bool,
     /// Tracks and limits how many elements of large collections the current command reads.
-    pub(in crate::handles) element_reads: ElementReadCounter,
-    pub(in crate::handles) thread: ExecutionThread,
+    element_reads: ElementReadCounter,
+    thread: ExecutionThread,
     /// Whether this thread's job keeps running after its client is killed.
-    pub(in crate::handles) outlives_client: bool,
-    pub(in crate::handles) editor: BlockEdit,
+    outlives_client: bool,
+    editor: BlockEdit,
     /// Whether an element update has failed, leaving the command's writes incomplete.
-    pub(in crate::handles) is_torn: bool,
+    is_torn: bool,
     /// Measures the memory that the current command allocates.
-    pub(in crate::handles) memory: MemoryMeter<'s>,
+    memory: MemoryMeter<'s>,
     /// The error that caused one of the current command's writes to be skipped.
-    pub(in crate::handles) refused_write: Option<CommandError>,
+    refused_write: Option<CommandError>,
     /// The change that the current command is writing, if it is being described for replicas.
-    pub(in crate::handles) change: Option<InProgressChange>,
+    change: Option<InProgressChange>,
     /// The keys that commands have opened, recorded only when a test asks for them.
     #[cfg(any(test, feature = "simulation"))]
-    pub(in crate::handles) opened: Option<Vec<(Vec<u8>, aryavarth_acl::KeyOpenMode)>>,
+    opened: Option<Vec<(Vec<u8>, aryavarth_acl::KeyOpenMode)>>,
 }
 
 /// Returns whether a record that expires at `expires_at` is [hidden](DataAccess::expiry_cutoff)
@@ -463,6 +461,204 @@ impl<'s> DataAccess<'s> {
     #[cfg(any(test, feature = "simulation"))]
     pub fn enable_auto_propose(&mut self) {
         self.may_make_room = true;
+    }
+}
+
+/// Methods that the handles call to track the current command's writes.
+impl DataAccess<'_> {
+    /// Records that the current command has started writing.
+    #[inline]
+    pub(in crate::handles) fn mark_written(&mut self) {
+        self.has_written = true;
+    }
+
+    /// Returns whether the current command has started writing.
+    #[inline]
+    pub(in crate::handles) fn has_written(&self) -> bool {
+        self.has_written
+    }
+
+    /// Records that the current command is about to add `bytes` bytes in total to the open batch.
+    #[inline]
+    pub(in crate::handles) fn reserve_batch_bytes(&mut self, bytes: u64) {
+        self.unwritten = bytes;
+    }
+
+    /// Subtracts a write of `bytes` bytes from the command's reservation in the open batch, and
+    /// returns how many bytes remain reserved.
+    #[inline]
+    pub(in crate::handles) fn consume_batch_bytes(&mut self, bytes: u64) -> u64 {
+        self.unwritten = self.unwritten.saturating_sub(bytes);
+        self.unwritten
+    }
+
+    /// Returns whether the open batch may be proposed to make room for the current command. Later
+    /// calls for the same command return `false`, because it may have written by then.
+    #[inline]
+    pub(in crate::handles) fn take_permission_to_make_room(&mut self) -> bool {
+        std::mem::take(&mut self.may_make_room)
+    }
+
+    /// Forbids proposing the open batch to make room for the rest of the current command.
+    #[inline]
+    pub(in crate::handles) fn keep_writes_in_one_batch(&mut self) {
+        self.may_make_room = false;
+    }
+
+    /// Returns the minimum level of access to reserved disk space that writes currently have.
+    #[inline]
+    pub(in crate::handles) fn minimum_space_claim(&self) -> SpaceClaim {
+        self.least_claim
+    }
+
+    /// Records that a write was skipped, so that the command fails with `error` when it finishes.
+    #[inline]
+    pub(in crate::handles) fn refuse_write(&mut self, error: CommandError) {
+        self.refused_write = Some(error);
+    }
+
+    /// Records that the command's writes are incomplete, so that it is rolled back and fails with
+    /// `error` when it finishes.
+    #[inline]
+    pub(in crate::handles) fn abort_command(&mut self, error: CommandError) {
+        self.refuse_write(error);
+        self.is_torn = true;
+    }
+
+    /// Returns whether one of the current command's writes was skipped or left incomplete.
+    #[inline]
+    pub(in crate::handles) fn has_refused_write(&self) -> bool {
+        self.refused_write.is_some()
+    }
+
+    /// Returns whether the current command's writes are incomplete and must be rolled back.
+    #[inline]
+    pub(in crate::handles) fn is_command_aborted(&self) -> bool {
+        self.is_torn
+    }
+
+    /// Removes and returns the error of a write that was skipped or left incomplete.
+    #[inline]
+    pub(in crate::handles) fn take_refused_write(&mut self) -> Option<CommandError> {
+        self.refused_write.take()
+    }
+
+    /// Discards the error of a refused write, so that the next command does not report it.
+    #[inline]
+    pub(in crate::handles) fn clear_refused_write(&mut self) {
+        self.refused_write = None;
+    }
+
+    /// Discards the error and the open change of a command that is being rolled back.
+    #[inline]
+    pub(in crate::handles) fn clear_failed_command(&mut self) {
+        self.change = None;
+        self.clear_refused_write();
+        self.is_torn = false;
+    }
+
+    /// Opens a change, whose writes are described to replicas as commands.
+    #[inline]
+    pub(in crate::handles) fn begin_change(&mut self, change: InProgressChange) {
+        self.change = Some(change);
+    }
+
+    /// Returns the change that the current command is writing, if any.
+    #[inline]
+    pub(in crate::handles) fn current_change(&mut self) -> Option<&mut InProgressChange> {
+        self.change.as_mut()
+    }
+
+    /// Closes and returns the change that the current command was writing, if any.
+    #[inline]
+    pub(in crate::handles) fn end_change(&mut self) -> Option<InProgressChange> {
+        self.change.take()
+    }
+}
+
+/// Methods that the handles call to read, and to account for the current command's work.
+impl<'s> DataAccess<'s> {
+    /// Returns the snapshot that the request reads, or `None` if it reads the latest state.
+    #[inline]
+    pub(in crate::handles) fn snapshot(&self) -> Option<&Snapshot> {
+        self.snapshot.as_ref()
+    }
+
+    /// Prefetches element records into the CPU cache, given the prefixes of their keys.
+    #[inline]
+    pub(in crate::handles) fn prefetch_element_records<'k>(
+        &mut self,
+        prefixes: impl Iterator<Item = &'k [u8]>,
+    ) {
+        self.reader.select(self.data.databases.elements_keyspace());
+        self.reader.prefetch(prefixes);
+        self.reader.select(self.keyspace);
+    }
+
+    /// Counts a key lookup as a hit or a miss. Returns `false`, and counts nothing, if the request
+    /// already counted it before being restarted.
+    #[inline]
+    pub(in crate::handles) fn count_lookup<T>(&mut self, found: &Option<T>) -> bool {
+        let is_new = self.tally.register_event();
+        if is_new {
+            self.lookups.record_lookup(found);
+        }
+        is_new
+    }
+
+    /// Records that the current command has looked up a key, so that eviction does not count a
+    /// subsequent write as a second access.
+    #[inline]
+    pub(in crate::handles) fn mark_looked_up(&mut self) {
+        self.has_looked_up = true;
+    }
+
+    /// Returns whether the current command has looked up a key while eviction tracks accesses.
+    #[inline]
+    pub(in crate::handles) fn has_looked_up(&self) -> bool {
+        self.has_looked_up
+    }
+
+    /// Records that a command has encountered a large collection.
+    #[inline]
+    pub(in crate::handles) fn mark_large_collection_found(&mut self) {
+        self.has_found_collection = true;
+    }
+
+    /// Returns the counter to which the current command's element reads are charged.
+    #[inline]
+    pub(in crate::handles) fn element_reads_mut(&mut self) -> &mut ElementReadCounter {
+        &mut self.element_reads
+    }
+
+    /// Returns the meter to which the current command's memory is charged.
+    #[inline]
+    pub(in crate::handles) fn memory_meter(&mut self) -> &mut MemoryMeter<'s> {
+        &mut self.memory
+    }
+
+    /// Lets a request on a dedicated thread keep running after its client is killed.
+    #[inline]
+    pub(in crate::handles) fn ignore_client_kill(&mut self) {
+        self.outlives_client = self.thread == ExecutionThread::Own;
+    }
+
+    /// Returns whether this thread's job keeps running after its client is killed.
+    #[inline]
+    pub(in crate::handles) fn outlives_client(&self) -> bool {
+        self.outlives_client
+    }
+
+    /// Records that a command has opened `key`, if a test is tracking opened keys.
+    #[cfg(any(test, feature = "simulation"))]
+    pub(in crate::handles) fn track_opened_key(
+        &mut self,
+        key: &[u8],
+        mode: aryavarth_acl::KeyOpenMode,
+    ) {
+        if let Some(opened) = &mut self.opened {
+            opened.push((key.to_vec(), mode));
+        }
     }
 }
 

@@ -39,8 +39,7 @@ impl Context<'_, '_> {
         // Do not make the reply wait for the open batch. That batch may now be empty, and an empty
         // batch never completes.
         (self.call.depends, self.call.deferred) = (None, None);
-        (self.access.change, self.access.refused_write) = (None, None);
-        self.access.is_torn = false;
+        self.access.clear_failed_command();
         Err(if error.rolls_back_request() { error } else { error.into_limit_error() })
     }
 }

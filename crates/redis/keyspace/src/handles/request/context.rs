@@ -242,8 +242,8 @@ impl<'c, 's> Context<'c, 's> {
     /// Fails if the copies of a long request would exceed the client memory budget.
     #[inline]
     pub fn begin_command(&mut self, args: Args<'_>) -> CommandResult {
-        self.access.refused_write = None;
-        self.access.memory.restart();
+        self.access.clear_refused_write();
+        self.access.reset_memory_meter();
         match self.spec.may_write() && args.total_bytes() > MAX_SMALL_REQUEST_BYTES {
             true => self.charge_request(args),
             false => Ok(()),
@@ -254,16 +254,16 @@ impl<'c, 's> Context<'c, 's> {
     /// skipped.
     #[inline]
     pub fn finish_command(&mut self, result: CommandResult) -> CommandResult {
-        match self.access.refused_write.take() {
+        match self.access.take_refused_write() {
             None => result,
-            Some(error) if self.access.is_torn => self.discard_failed_command(error),
+            Some(error) if self.access.is_command_aborted() => self.discard_failed_command(error),
             Some(error) => Err(error),
         }
     }
 
     #[inline]
     pub(crate) fn data(&self) -> &'s Data {
-        self.access.data
+        self.access.data()
     }
 
     #[inline]
@@ -328,7 +328,7 @@ impl<'c, 's> Context<'c, 's> {
 
     /// Returns the command's selected database.
     pub fn database(&self) -> Database {
-        self.access.database
+        self.access.database()
     }
 
     pub fn find_database(&self, number: i64) -> Option<Database> {
@@ -338,12 +338,12 @@ impl<'c, 's> Context<'c, 's> {
     /// Returns the keyspace of the command's selected database.
     #[inline]
     pub(crate) fn keyspace(&self) -> &'s Keyspace {
-        self.access.keyspace
+        self.access.keyspace()
     }
 
     /// Runs `work` with `database` selected, and then restores the previous selection.
     pub fn with_database<R>(&mut self, database: Database, work: impl FnOnce(&mut Self) -> R) -> R {
-        let before = self.access.database;
+        let before = self.access.database();
         self.access.select(database);
         let done = work(self);
         self.access.select(before);
@@ -358,7 +358,7 @@ impl<'c, 's> Context<'c, 's> {
 
     /// Returns the timestamp from which relative expiration times are measured.
     pub fn ttl_base_time(&self) -> CurrentTime {
-        let time = i64::try_from(self.access.reader.ttl_base_time().0).unwrap_or(i64::MAX);
+        let time = i64::try_from(self.access.reader().ttl_base_time().0).unwrap_or(i64::MAX);
         CurrentTime { time, deviation: self.data().store.clock().wall_time_offset() }
     }
 
@@ -380,7 +380,7 @@ impl<'c, 's> Context<'c, 's> {
     /// queue and therefore sees only the committed writes of other queues.
     pub fn switch_to_key_queue(&mut self, key: &[u8]) {
         if self.mode == CommandMode::Single {
-            self.call.queue_id = self.access.data.write_queues.queue_for_key(key);
+            self.call.queue_id = self.access.data().write_queues.queue_for_key(key);
         }
     }
 
@@ -389,7 +389,7 @@ impl<'c, 's> Context<'c, 's> {
     /// The transaction therefore does not see uncommitted writes in other queues.
     fn queue_ids(&self) -> QueueIds {
         match self.mode {
-            CommandMode::Single => self.access.data.write_queues.queue_ids(),
+            CommandMode::Single => self.access.data().write_queues.queue_ids(),
             CommandMode::Transaction => QueueIds::single(self.call.queue_id),
         }
     }
@@ -398,7 +398,7 @@ impl<'c, 's> Context<'c, 's> {
     pub fn spans_multiple_queues(&self) -> bool {
         self.mode == CommandMode::Single
             && self.sees_uncommitted_writes()
-            && self.access.data.write_queues.has_multiple_queues()
+            && self.access.data().write_queues.has_multiple_queues()
     }
 
     /// Returns whether all writes in the command's queues have been committed.
@@ -442,16 +442,16 @@ impl<'c, 's> Context<'c, 's> {
     /// Fails on a follower if the records lock is not held yet. The command is then restarted with
     /// the lock.
     pub(crate) fn lock_collection(&mut self, key: &[u8]) -> Result<RootFreshness, CommandError> {
-        if self.access.records_lock.is_some() {
+        if self.access.holds_apply_lock() {
             return Ok(RootFreshness::Current);
         }
-        if self.access.source == ReadSource::Follower && self.access.snapshot.is_none() {
+        if self.access.read_source() == ReadSource::Follower && self.access.snapshot().is_none() {
             return Err(RestartReason::RecordsLock.into());
         }
         let is_current = self.sees_uncommitted_writes() || self.was_locked_and_unchanged(key);
         let root = if is_current { RootFreshness::Current } else { RootFreshness::Outdated };
         self.enable_uncommitted_reads();
-        if let ReadSource::Leader(term) = self.access.source
+        if let ReadSource::Leader(term) = self.access.read_source()
             && !self.queue().is_ready_for_term(term)
         {
             self.queue().close_all_collections();
@@ -464,7 +464,7 @@ impl<'c, 's> Context<'c, 's> {
     /// queue is unlocked.
     fn was_locked_and_unchanged(&mut self, key: &[u8]) -> bool {
         let queue_id = self.call.queue_id;
-        let keyspace = self.access.keyspace.number();
+        let keyspace = self.access.keyspace().number();
         let locked = self.access.locked_queue().filter(|state| state.queue_id() == queue_id);
         locked.is_some_and(|state| state.find_uncommitted_write(keyspace, key).is_none())
     }
@@ -476,7 +476,7 @@ impl<'c, 's> Context<'c, 's> {
     /// an earlier term.
     #[inline]
     pub fn sees_uncommitted_writes(&self) -> bool {
-        self.call.visibility == Visibility::Uncommitted && self.access.records_lock.is_none()
+        self.call.visibility == Visibility::Uncommitted && !self.access.holds_apply_lock()
     }
 
     /// Calls `visit` for each uncommitted operation on the command's database, oldest first. The
@@ -486,7 +486,7 @@ impl<'c, 's> Context<'c, 's> {
     /// must wait for the writes to commit instead.
     pub fn for_each_uncommitted_write(&mut self, mut visit: impl FnMut(Operation<'_>)) {
         debug_assert!(!self.spans_multiple_queues(), "a reply depends on batches of one queue");
-        let keyspace = self.access.keyspace.number();
+        let keyspace = self.access.keyspace().number();
         let state = self.queue();
         let newest = state.newest_uncommitted_batch();
         state.for_each_uncommitted_write(|operation| {

@@ -27,9 +27,7 @@ pub(in crate::handles) fn check_key_access(
     opening: KeyOpenMode,
 ) -> CommandResult {
     #[cfg(any(test, feature = "simulation"))]
-    if let Some(opened) = &mut cx.access.opened {
-        opened.push((key.to_vec(), opening));
-    }
+    cx.access.track_opened_key(key, opening);
     if !is_reserved(key) && cx.caller.login.cached_user().may_access_all_keys() {
         return Ok(());
     }

@@ -26,7 +26,7 @@ pub fn prefetch_elements<'a>(
     access: &mut DataAccess<'_>,
     named: impl Iterator<Item = (&'a [u8], &'a [u8])>,
 ) {
-    if access.data.databases.elements_keyspace().len() < FEWEST_RECORDS {
+    if access.data().databases.elements_keyspace().len() < FEWEST_RECORDS {
         return;
     }
     let mut last: Option<(&[u8], Option<CollectionId>)> = None;
@@ -35,8 +35,8 @@ pub fn prefetch_elements<'a>(
     for (key, name) in named.filter(|(_, name)| name.len() <= LONGEST_NAME).take(starts.len()) {
         let id = match last {
             Some((known, id)) if known == key => id,
-            _ if !access.reader.has_small_inline_value(key, LONGEST_ROOT) => None,
-            _ => access.reader.read(key, collection_of).ok().flatten().flatten(),
+            _ if !access.reader().has_small_inline_value(key, LONGEST_ROOT) => None,
+            _ => access.reader().read(key, collection_of).ok().flatten().flatten(),
         };
         last = Some((key, id));
         let Some(id) = id else { continue };
@@ -44,9 +44,7 @@ pub fn prefetch_elements<'a>(
         count += 1;
     }
     if count > 1 {
-        access.reader.select(access.data.databases.elements_keyspace());
-        access.reader.prefetch(starts[..count].iter().map(|start| &start[..]));
-        access.reader.select(access.keyspace);
+        access.prefetch_element_records(starts[..count].iter().map(|start| &start[..]));
     }
 }
 

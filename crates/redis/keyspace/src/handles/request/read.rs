@@ -15,7 +15,7 @@ use aryavarth_types::types;
 use super::context::{CommandMode, Context, LARGE_VALUE_BYTES, Value};
 use crate::error::{CommandError, CommandResult, RestartReason};
 use crate::eviction::AccessTrackingMode;
-use crate::handles::access::{DataAccess, KeyView, is_hidden_by_expiry};
+use crate::handles::access::{KeyView, is_hidden_by_expiry};
 use crate::handles::copies::copy_within_budget;
 
 impl Context<'_, '_> {
@@ -65,17 +65,14 @@ impl Context<'_, '_> {
     ) -> Option<R> {
         let is_counted = self.spec.flags.contains(Flags::READONLY) || self.spec.counts_hits;
         if is_counted {
-            let is_new = self.access.tally.register_event();
-            if is_new {
-                self.access.lookups.record_lookup(&lookup_result);
-            }
+            let is_new = self.access.count_lookup(&lookup_result);
             // A restarted script or transaction must publish the key miss notification again,
             // because the notifications from its previous attempt were discarded.
             if lookup_result.is_none()
-                && self.access.data.enabled_key_events().should_publish(KeyEvents::MISS)
+                && self.access.data().enabled_key_events().should_publish(KeyEvents::MISS)
                 && (is_new || self.mode == CommandMode::Transaction)
             {
-                self.access.data.publish_key_miss(self.access.database, key);
+                self.access.data().publish_key_miss(self.access.database(), key);
             }
         }
         lookup_result
@@ -114,7 +111,7 @@ impl Context<'_, '_> {
         super::opening::check_key_access(self, key, KeyOpenMode::Read)?;
         let answer = find(self)?;
         if self.data().eviction.uses.tracking_mode() != AccessTrackingMode::Nothing {
-            self.access.has_looked_up = true;
+            self.access.mark_looked_up();
             if answer.is_some() {
                 self.record_key_access(key);
             }
@@ -161,10 +158,10 @@ impl Context<'_, '_> {
         part: Option<ValuePart<'_>>,
         mut take: impl FnMut(EntryRef<'_>, usize) -> R,
     ) -> Result<Option<R>, CommandError> {
-        let database = self.access.database;
-        let view = self.access.view;
+        let database = self.access.database();
+        let view = self.access.key_view();
         let mut reads_staged = view != KeyView::Database
-            && self.access.data.databases.staging_keyspace(database).is_some();
+            && self.access.data().databases.staging_keyspace(database).is_some();
         if reads_staged {
             self.access.select(database.staged());
         } else if view == KeyView::Staged {
@@ -199,7 +196,7 @@ impl Context<'_, '_> {
             Some(take(entry, length))
         };
         if self.sees_uncommitted_writes() {
-            let keyspace = self.access.keyspace.number();
+            let keyspace = self.access.keyspace().number();
             let (state, reader) = self.access.lock_queue_with_reader(self.call.queue_id);
             if let Some(uncommitted) = state.find_uncommitted_write(keyspace, key) {
                 let batch = uncommitted.batch;
@@ -228,12 +225,15 @@ impl Context<'_, '_> {
                 let mut take = |entry: EntryRef<'_>, length| {
                     caller.run_with_saved_state(|| exemption.run_metered(|| take(entry, length)))
                 };
-                let DataAccess { snapshot, attempt, reader, keyspace, .. } = &*self.access;
-                match snapshot {
+                let access = &*self.access;
+                let reader = access.reader();
+                match access.snapshot() {
                     None => with_max_record_length(longest, || {
-                        attempt.disk_wait_policy().run_with_policy(|| match part {
-                            None => reader.read(key, |it| take(it, it.value.len())),
-                            Some(part) => reader.read_partial_value(key, part, take),
+                        access.non_blocking_attempt().disk_wait_policy().run_with_policy(|| {
+                            match part {
+                                None => reader.read(key, |it| take(it, it.value.len())),
+                                Some(part) => reader.read_partial_value(key, part, take),
+                            }
                         })
                     }),
                     Some(snapshot) => {
@@ -241,7 +241,7 @@ impl Context<'_, '_> {
                         // it has verified this record. The next command can then read the record
                         // without moving to a background thread.
                         part.map(|part| reader.read_partial_value(key, part, |_, _| ()));
-                        snapshot.read_entry(keyspace, key, |it| take(it, it.value.len()))
+                        snapshot.read_entry(access.keyspace(), key, |it| take(it, it.value.len()))
                     }
                 }
             });
@@ -264,7 +264,7 @@ impl Context<'_, '_> {
         if matches!(error, aryavarth::Error::LongRecord) {
             return RestartReason::OtherThread.into();
         }
-        if let Some(cluster) = &self.access.data.cluster {
+        if let Some(cluster) = &self.access.data().cluster {
             cluster.note_failed_read(&error);
         }
         error.into()

@@ -96,12 +96,12 @@ impl Context<'_, '_> {
         is_large: bool,
         work: impl FnOnce(&mut Self) -> R,
     ) -> R {
-        let before = self.access.least_claim;
+        let before = self.access.minimum_space_claim();
         if is_large {
-            self.access.least_claim = before.max(aryavarth::SpaceClaim::Remainder);
+            self.access.allow_reserved_disk_space(before.max(aryavarth::SpaceClaim::Remainder));
         }
         let result = work(self);
-        self.access.least_claim = before;
+        self.access.allow_reserved_disk_space(before);
         result
     }
 
@@ -135,8 +135,8 @@ impl Context<'_, '_> {
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<R, CommandError>,
     ) -> Result<R, CommandError> {
-        self.access.may_make_room = false;
-        self.access.has_written = true;
+        self.access.keep_writes_in_one_batch();
+        self.access.mark_written();
         let earlier = self.call.depends;
         let savepoint = self.queue().savepoint();
         // Do not overwrite operations from before the savepoint, because that could not be rolled
@@ -189,7 +189,7 @@ impl Context<'_, '_> {
         if let WriteEffect::Set { value, tag, .. } = effect
             && let Some(id) = CollectionId::from_record(tag, value)
         {
-            let keyspace = self.access.keyspace.number();
+            let keyspace = self.access.keyspace().number();
             stage_collection_owner_record(self.queue(), id, (keyspace, key));
         }
         Ok(())
@@ -224,7 +224,7 @@ impl Context<'_, '_> {
     fn stage(&mut self, key: &[u8], effect: WriteEffect<'_>, events: &[Event]) {
         if let Err(error) = super::opening::check_key_access(self, key, KeyOpenMode::Write) {
             // Save the error, which is reported when the command finishes.
-            self.access.refused_write = Some(error);
+            self.access.refuse_write(error);
             return;
         }
 
@@ -238,7 +238,7 @@ impl Context<'_, '_> {
         debug_assert!(!self.queue().locks().is_key_locked(key), "a command waits for locked keys");
         self.work_budget().mark_not_restartable();
         if self.data().eviction.uses.tracking_mode() == AccessTrackingMode::Counts
-            && !self.access.has_looked_up
+            && !self.access.has_looked_up()
         {
             // Under LFU, overwriting a key without reading it counts as an access. The other
             // eviction policies do not need this, because they already treat a newly written key as
@@ -246,7 +246,7 @@ impl Context<'_, '_> {
             self.record_key_access(key);
         }
         let notes = self.has_notifications().then(|| self.notes_of_record(key, effect, events));
-        self.access.may_make_room = false;
+        self.access.keep_writes_in_one_batch();
         let is_described = changes::is_change_capture_enabled(self);
         if is_described {
             changes::capture_record_write(self, key, effect);
@@ -257,7 +257,7 @@ impl Context<'_, '_> {
             wake_reason_for_command(self.spec)
         };
         let first = self.call.first_own;
-        let keyspace = self.access.keyspace.number();
+        let keyspace = self.access.keyspace().number();
         let state = self.queue();
         let staged = state.stage_in_transaction(first, keyspace, key, effect, change);
         if staged == StageOutcome::Added && is_described {
@@ -294,7 +294,7 @@ impl Context<'_, '_> {
             self.work_budget().mark_not_restartable();
             changes::capture_element_write(self, key);
         }
-        let keyspace = self.access.keyspace.number();
+        let keyspace = self.access.keyspace().number();
         let change = wake_reason_for_command(self.spec);
         let state = self.queue();
         state.notify_key_written(keyspace, key, change);
@@ -318,7 +318,7 @@ impl Context<'_, '_> {
     /// Returns whether the command's writes may need to notify clients.
     #[inline]
     fn has_notifications(&self) -> bool {
-        self.access.data.enabled_key_events() != KeyEvents::NONE || self.caller.author.is_some()
+        self.access.data().enabled_key_events() != KeyEvents::NONE || self.caller.author.is_some()
     }
 
     /// Builds the notifications for a write to `key`. Adds the `new` event if the key is created,
@@ -349,7 +349,7 @@ impl Context<'_, '_> {
         let mut notes = Vec::new();
         let observed = self.data().write_queues.observers();
         for (class, event) in events {
-            observed.record_event(&mut notes, *class, event, self.access.database, key);
+            observed.record_event(&mut notes, *class, event, self.access.database(), key);
         }
         if let Some(&client) = self.caller.author {
             self.data().host.note_own_write(client, key);
@@ -363,7 +363,7 @@ impl Context<'_, '_> {
         if self.has_notifications() {
             let mut notes = Vec::new();
             let observed = self.data().write_queues.observers();
-            let database = self.access.database;
+            let database = self.access.database();
             observed.record_event(&mut notes, class, event, database, key);
             self.queue().add_annotations(notes);
         }

@@ -112,7 +112,7 @@ impl Collections<'_, '_, '_> {
             None => Ok(CollectionLookup::Missing),
             Some(Content::Small(taken)) => Ok(CollectionLookup::Small(taken)),
             Some(Content::Root(Some(root))) => {
-                self.cx.access.has_found_collection = true;
+                self.cx.access.mark_large_collection_found();
                 Ok(CollectionLookup::Large(root))
             }
             Some(Content::Root(None)) => Err(MALFORMED),
@@ -198,7 +198,7 @@ impl Collections<'_, '_, '_> {
         // The value will exist in three copies: the packed value, the unpacked value and the
         // serialized payload.
         self.cx.work_budget().declare_bytes_to_copy(header.body_length)?;
-        if !self.cx.access.memory.reserve(3 * header.body_length) {
+        if !self.cx.access.memory_meter().reserve(3 * header.body_length) {
             return Err(NO_MEMORY);
         }
         if let Some((id, totals)) = DocumentCounters::from_record(value.tag, &value.bytes) {

@@ -227,7 +227,7 @@ impl Collections<'_, '_, '_> {
     /// Returns whether the elements of a new collection may be committed first, in batches that
     /// precede the one that writes the collection's key.
     fn may_write_ahead(&self) -> bool {
-        self.cx.mode == CommandMode::Single && !self.cx.access.has_written
+        self.cx.mode == CommandMode::Single && !self.cx.access.has_written()
     }
 
     /// Adds element records to the open batch before the collection's key has been written,

@@ -228,7 +228,7 @@ impl HashHandle<'_, '_, '_> {
         // Nothing is written, so publish the events directly instead of attaching them to a batch.
         let is_missing = !self.cx.exists(key)?;
         for (class, event) in [set, removed].into_iter().chain(is_missing.then_some(DEL)) {
-            self.cx.data().host.publish_event(class, event, self.cx.access.database, key);
+            self.cx.data().host.publish_event(class, event, self.cx.access.database(), key);
         }
         Ok(true)
     }

@@ -226,7 +226,7 @@ pub(in crate::handles) fn find_record(
     })?;
     match found.transpose()? {
         Some(root) if is_root(root.tag) => {
-            cx.access.has_found_collection = true;
+            cx.access.mark_large_collection_found();
             let latest = cx.collections().lock_root(key, root)?;
             latest.map(|value| check(value.tag, &value.bytes).map(|()| value)).transpose()
         }

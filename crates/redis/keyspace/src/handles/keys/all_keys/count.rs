@@ -26,7 +26,7 @@ pub fn reply_with_key_count(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> 
     let own = scope.reserved_key_count(keyspace)?;
     // Moving a request to another thread runs it again from the start. For a transaction, that is
     // possible only during a non-blocking attempt.
-    let can_move = cx.mode == CommandMode::Single || cx.access.attempt.is_running();
+    let can_move = cx.mode == CommandMode::Single || cx.access.non_blocking_attempt().is_running();
     let needs_disk = can_move && keyspace.len_requires_disk_read();
     if !cx.sees_uncommitted_writes() && !needs_disk {
         reply.integer(keyspace.len().saturating_sub(own) as i64);

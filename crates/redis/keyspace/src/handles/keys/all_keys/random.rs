@@ -23,7 +23,7 @@ pub fn reply_with_random_key(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) ->
     let scope = cx.key_scope()?;
     // Run the command on another thread. If it were restarted after a cache miss instead, it would
     // pick a different random key and miss the cache again.
-    if cx.spans_multiple_queues() || cx.access.attempt.is_running() {
+    if cx.spans_multiple_queues() || cx.access.non_blocking_attempt().is_running() {
         let view = UncommittedView::capture(cx);
         let asker = ScanRequester::from_context(cx);
         return offload(cx, reply, move |data, reply| {

@@ -148,7 +148,7 @@ pub fn reply_with_scan_page(
         && !matches.is_slow();
     if is_short && !view.must_wait_for_commit() {
         let page = || scan_page((cx.data(), &asker), &view, &scope, (&asked, &matches), reply);
-        return cx.access.attempt.disk_wait_policy().run_with_policy(page);
+        return cx.access.non_blocking_attempt().disk_wait_policy().run_with_policy(page);
     }
     offload(cx, reply, move |data, reply| {
         view.await_commit(data)?;
