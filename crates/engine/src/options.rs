@@ -63,7 +63,7 @@ pub enum Timekeeper {
     /// The clock of this machine.
     Machine,
     /// The clock that the nodes of a cluster agree on. Nothing expires before
-    /// [`ExpiryClock::set`](crate::ExpiryClock::set) is called.
+    /// [`crate::ExpiryClock::correct_and_start`] is called.
     Cluster,
 }
 

@@ -1,7 +1,7 @@
 //! Epoch-based memory reclamation for lock-free readers.
 //!
 //! A writer cannot free a value as soon as it has replaced it, because readers may still be using
-//! it. Each reader therefore calls [`pin`] before it follows a [`Published`] pointer. A replaced
+//! it. Each reader therefore calls [`pin`] before it follows a [`RcuCell`] pointer. A replaced
 //! value is freed once every reader that was pinned at the time of the replacement has unpinned:
 //!
 //! ```text
@@ -14,17 +14,17 @@
 //! crate.
 //!
 //! Tests under `cfg(loom)` use loom's atomic pointer instead, and keep replaced values until their
-//! [`Published`] is dropped. This allows data structures built on this module to be model-checked.
+//! [`RcuCell`] is dropped. This allows data structures built on this module to be model-checked.
 //!
 //! # Invariants
 //! * A published value never changes, except through its own interior mutability.
 //! * A value is retired at most once, by the swap that removed it.
-//! * The borrow returned by [`Published::load`] outlives neither the pin nor the [`Published`].
+//! * The borrow returned by [`RcuCell::load`] outlives neither the pin nor the [`RcuCell`].
 
 #[cfg(not(all(test, loom)))]
 pub use epoch::{Guard, RcuCell, collect, defer, is_pinned, pin, wait_for_readers};
 #[cfg(all(test, loom))]
-pub use kept::{Guard, Published, collect, defer, is_pinned, pin, wait_for_readers};
+pub use kept::{Guard, RcuCell, collect, defer, is_pinned, pin, wait_for_readers};
 
 /// Waits like [`wait_for_readers`], but for up to about ten seconds. This is used when the disk is
 /// full, where a removal fails unless space can be reclaimed. Returns `false` immediately if the
@@ -36,7 +36,7 @@ pub fn wait_for_slow_readers() -> bool {
 
 impl<T: Send + Sync + 'static> std::fmt::Debug for RcuCell<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Published")
+        f.write_str("RcuCell")
     }
 }
 
@@ -90,7 +90,7 @@ mod epoch {
 
     /// Schedules `action` to run once all existing guards have been dropped. It should be short,
     /// because it runs on an arbitrary thread during a later [`pin`], unpin or
-    /// [`Published::replace`].
+    /// [`RcuCell::replace`].
     pub fn defer(guard: &Guard, action: impl FnOnce() + Send + 'static) {
         guard.0.defer(move || {
             let outer = ACTING.replace(true);
@@ -166,7 +166,7 @@ mod epoch {
 
         /// Clears the pointer without flushing deferred work. The old value is freed once its
         /// readers have unpinned and this thread has retired more values. This is cheaper than
-        /// [`replace`](Published::replace) for small, frequently replaced values.
+        /// [`replace`](RcuCell::replace) for small, frequently replaced values.
         pub fn clear(&self, guard: &Guard) {
             let old = self.0.swap(Shared::null(), Ordering::AcqRel, &guard.0);
             if !old.is_null() {
@@ -206,7 +206,7 @@ mod kept {
     impl Guard {
         pub fn repin(&mut self) {}
 
-        pub fn unpinned<R>(&mut self, work: impl FnOnce() -> R) -> R {
+        pub fn run_unpinned<R>(&mut self, work: impl FnOnce() -> R) -> R {
             work()
         }
     }
@@ -231,26 +231,26 @@ mod kept {
         std::mem::forget(action);
     }
 
-    pub struct Published<T: Send + Sync + 'static> {
+    pub struct RcuCell<T: Send + Sync + 'static> {
         current: AtomicPtr<T>,
         retired: Mutex<Vec<Retired<T>>>,
     }
 
-    /// A replaced value, kept until its `Published` is dropped. It is a raw pointer instead of a
+    /// A replaced value, kept until its `RcuCell` is dropped. It is a raw pointer instead of a
     /// `Box` because readers may still hold references to it.
     struct Retired<T>(*mut T);
 
     // SAFETY: the pointer owns its `T` like a `Box` does, and `Box<T>` is `Send` whenever `T` is.
     unsafe impl<T: Send> Send for Retired<T> {}
 
-    impl<T: Send + Sync + 'static> Published<T> {
-        pub fn empty() -> Published<T> {
-            Published { current: AtomicPtr::new(ptr::null_mut()), retired: Mutex::default() }
+    impl<T: Send + Sync + 'static> RcuCell<T> {
+        pub fn empty() -> RcuCell<T> {
+            RcuCell { current: AtomicPtr::new(ptr::null_mut()), retired: Mutex::default() }
         }
 
-        pub fn new(value: T) -> Published<T> {
+        pub fn new(value: T) -> RcuCell<T> {
             let current = AtomicPtr::new(Box::into_raw(Box::new(value)));
-            Published { current, retired: Mutex::default() }
+            RcuCell { current, retired: Mutex::default() }
         }
 
         pub fn load<'g>(&'g self, _guard: &'g Guard) -> Option<&'g T> {
@@ -269,12 +269,12 @@ mod kept {
         }
 
         /// Clears the pointer, keeping the old value alive until `self` is dropped.
-        pub fn unpublish(&self, guard: &Guard) {
+        pub fn clear(&self, guard: &Guard) {
             self.replace(None, guard);
         }
     }
 
-    impl<T: Send + Sync + 'static> Drop for Published<T> {
+    impl<T: Send + Sync + 'static> Drop for RcuCell<T> {
         fn drop(&mut self) {
             let last = Retired(self.current.with_mut(|pointer| *pointer));
             let retired = self.retired.get_mut().unwrap_or_else(PoisonError::into_inner);

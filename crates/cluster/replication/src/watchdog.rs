@@ -159,7 +159,7 @@ struct Sampling {
     sampled_at: Option<BootInstant>,
 }
 
-/// Decides whether a server is stalled. The [module](self) explains how.
+/// Decides whether a server is stalled. The module documentation explains how.
 pub struct Watchdog {
     limit: Duration,
     sampling: Mutex<Sampling>,

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! # Invariants
-//! - A slot holds 0 (EMPTY), 1 (DELETED) or the bits of an [`Entry`].
+//! - A slot holds 0 (EMPTY), 1 (DELETED) or the bits of an [`HashIndexEntry`].
 //! - An entry goes into the first vacant slot, so the last slot is EMPTY until the bucket first
 //!   fills up, and never again. It therefore records whether the bucket has ever been full.
 //! - A bucket that has ever been full has no EMPTY slot. A search continues past such a bucket, and

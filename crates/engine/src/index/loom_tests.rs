@@ -11,15 +11,15 @@ use loom::thread;
 use super::hash::{KeyHash, TableNumber, Tag};
 use super::sizing::{TableSizeSeries, capacity};
 use super::table::{Table, TableOccupancy};
-use super::{Entry, EntryChange, Index, bucket};
+use super::{EntryChange, HashIndexEntry, Index, bucket};
 use crate::ids::Location;
 use crate::reclaim::{Guard, pin};
 
 const _: () = assert!(bucket::SLOTS == 2 && capacity(1) == 1 && capacity(2) == 3);
 
 /// Creates an index entry. All tags used in these tests have bucket 0 as their home bucket.
-fn entry(tag: u64, location: u64) -> Entry {
-    Entry::new(Tag::from_low_bits(tag), Location::from_bits(location))
+fn entry(tag: u64, location: u64) -> HashIndexEntry {
+    HashIndexEntry::new(Tag::from_low_bits(tag), Location::from_bits(location))
 }
 
 const A: u64 = 1;
@@ -36,9 +36,9 @@ struct Writer {
 }
 
 impl Writer {
-    fn of(entries: &[Entry]) -> Writer {
+    fn of(entries: &[HashIndexEntry]) -> Writer {
         let sizing =
-            TableSizeSeries::of(TableNumber::all().next().expect("there is a first table"));
+            TableSizeSeries::for_table(TableNumber::all().next().expect("there is a first table"));
         let table = Arc::new(Table::new());
         let counts = TableOccupancy::default();
         let mut writer = Writer { table, counts, sizing, guard: pin() };
@@ -46,15 +46,15 @@ impl Writer {
         writer
     }
 
-    fn insert(&mut self, entry: Entry) {
+    fn insert(&mut self, entry: HashIndexEntry) {
         self.table.insert(&mut self.counts, self.sizing, &mut self.guard, entry);
     }
 
-    fn remove(&mut self, entry: Entry) {
+    fn remove(&mut self, entry: HashIndexEntry) {
         assert!(self.table.remove(&mut self.counts, self.sizing, &mut self.guard, entry));
     }
 
-    fn replace(&mut self, old: Entry, new: Entry) {
+    fn replace(&mut self, old: HashIndexEntry, new: HashIndexEntry) {
         assert!(self.table.replace(&self.guard, old, new));
     }
 
@@ -63,7 +63,7 @@ impl Writer {
     }
 
     fn check(&self) {
-        self.table.check(&self.counts, &self.guard);
+        self.table.assert_invariants(&self.counts, &self.guard);
     }
 }
 
@@ -82,7 +82,7 @@ impl Reader {
 /// Explores every interleaving of `write` and `read` on a table that initially holds `entries`.
 fn explore(entries: &'static [(u64, u64)], write: fn(&mut Writer), read: fn(&Reader)) {
     loom::model(move || {
-        let entries: Vec<Entry> = entries.iter().map(|(t, l)| entry(*t, *l)).collect();
+        let entries: Vec<HashIndexEntry> = entries.iter().map(|(t, l)| entry(*t, *l)).collect();
         let mut writer = Writer::of(&entries);
         let reader = writer.reader();
         let reading = thread::spawn(move || read(&reader));
@@ -271,7 +271,7 @@ fn changes_made_together_are_seen_together() {
         &[(A, 10), (B, 20)],
         |index| {
             let changes = vec![change(A, Some(10), Some(11)), change(B, Some(20), Some(21))];
-            index.writer().change_atomically(changes);
+            index.writer().apply_changes_atomically(changes);
         },
         |index| {
             let first = found(index, A).expect("A exists all the time");
@@ -289,7 +289,7 @@ fn a_key_goes_when_another_comes() {
         &[(A, 10)],
         |index| {
             let changes = vec![change(B, None, Some(20)), change(A, Some(10), None)];
-            index.writer().change_atomically(changes);
+            index.writer().apply_changes_atomically(changes);
         },
         |index| {
             if found(index, B).is_some() {
@@ -308,7 +308,7 @@ fn the_number_of_keys_changes_with_the_keys() {
         &[],
         |index| {
             let changes = vec![change(A, None, Some(10)), change(B, None, Some(20))];
-            index.writer().change_atomically(changes);
+            index.writer().apply_changes_atomically(changes);
         },
         |index| match index.len() {
             0 => {}
@@ -327,7 +327,9 @@ fn reads_do_not_go_back_from_one_change_to_the_one_before() {
                 let to = |from: u64| (Some(from + next - 1), Some(from + next));
                 let (a, new_a) = to(10);
                 let (b, new_b) = to(20);
-                index.writer().change_atomically(vec![change(A, a, new_a), change(B, b, new_b)]);
+                index
+                    .writer()
+                    .apply_changes_atomically(vec![change(A, a, new_a), change(B, b, new_b)]);
             }
         },
         |index| {
@@ -363,7 +365,7 @@ fn a_location_that_is_used_again_is_not_hidden() {
             }
         });
         let changes = vec![change(A, Some(10), None), change(B, Some(20), Some(21))];
-        index.writer().change_atomically(changes);
+        index.writer().apply_changes_atomically(changes);
         owner.store(LASTING, Ordering::Relaxed);
         assert!(index.writer().replace(key(A), location(30), location(10)));
         reading.join().expect("the reader found what it should");

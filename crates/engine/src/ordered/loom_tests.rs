@@ -40,7 +40,7 @@ fn find(view: &TreeView<'_>, key: u8) -> Option<u64> {
 fn explore(keys: &'static [u8], write: fn(&Tree), read: fn(&Tree)) {
     loom::model(move || {
         let tree = Arc::new(Tree::new());
-        let mut batch = tree.batch();
+        let mut batch = tree.begin_batch();
         keys.iter().for_each(|key| insert(&mut batch, *key, 0));
         batch.commit();
         let reading = thread::spawn({
@@ -57,7 +57,7 @@ fn a_batch_becomes_visible_atomically() {
     explore(
         &[1, 2, 3],
         |tree| {
-            let mut batch = tree.batch();
+            let mut batch = tree.begin_batch();
             insert(&mut batch, 1, 1);
             insert(&mut batch, 3, 1);
             batch.commit();
@@ -79,7 +79,7 @@ fn a_reader_finds_all_keys_while_leaves_split_and_the_memory_grows() {
         &[10, 20, 30, 40],
         |tree| {
             for key in 41..46 {
-                let mut batch = tree.batch();
+                let mut batch = tree.begin_batch();
                 insert(&mut batch, key, 0);
                 batch.commit();
             }
@@ -88,7 +88,7 @@ fn a_reader_finds_all_keys_while_leaves_split_and_the_memory_grows() {
             let guard = pin();
             let view = tree.view(&guard);
             assert!([10, 20, 30, 40].iter().all(|key| find(&view, *key) == Some(0)));
-            let count = view.cursor(0).count() as u64;
+            let count = view.cursor_at_rank(0).count() as u64;
             assert!(count == view.len() && (4..=9).contains(&count));
         },
     );
@@ -99,8 +99,8 @@ fn an_abandoned_batch_is_never_seen() {
     explore(
         &[1, 2],
         |tree| {
-            insert(&mut tree.batch(), 1, 1);
-            let mut batch = tree.batch();
+            insert(&mut tree.begin_batch(), 1, 1);
+            let mut batch = tree.begin_batch();
             insert(&mut batch, 2, 2);
             batch.commit();
         },
@@ -119,7 +119,7 @@ fn a_reader_that_finds_a_moved_record_sees_it() {
     loom::model(|| {
         let tree = Arc::new(Tree::new());
         let record = Arc::new(AtomicU64::new(0));
-        let mut batch = tree.batch();
+        let mut batch = tree.begin_batch();
         insert(&mut batch, 1, 0);
         batch.commit();
         let reading = thread::spawn({

@@ -19,7 +19,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | [`pages`], [`memory`] | allocates and addresses nodes without pointers |
-//! | [`header`], [`memory_usage`] | node headers; packing keys into 64-bit words |
+//! | [`header`], [`bytes`] | node headers; packing keys into 64-bit words |
 //! | [`leaf`], [`entries`] | leaves, and the editable copy used to rebuild one |
 //! | [`head`], `elements` | longer key fragments for collections; lookup by element rank |
 //! | [`inner`], [`separators`], [`branch`] | inner nodes, their separator keys, and editable copies |

@@ -1,4 +1,4 @@
-//! Appends writes to the log, after which [`apply`](crate::store::write::apply) applies them to the
+//! Appends writes to the log, after which [`apply`] applies them to the
 //! index. If writes must be durable before they are acknowledged, a group commit syncs them between
 //! these two steps.
 

@@ -21,6 +21,7 @@
 #![allow(missing_docs, reason = "only the server uses this crate")]
 #![allow(clippy::len_without_is_empty, reason = "a key never has an empty collection")]
 
+pub mod batch_size;
 mod blocks;
 pub mod bookkeeping;
 mod caller;

@@ -29,7 +29,7 @@ use aryavarth_types::elements::{CollectionId, CollectionPart, ElementRef};
 use parking_lot::Mutex;
 
 use crate::Data;
-use crate::handles::batch_limits::{MAX_BEFORE_LAST, MAX_CLUSTERED};
+use crate::batch_size::{MAX_BEFORE_LAST, MAX_CLUSTERED};
 
 /// Number of records from which the cost of a trim is estimated.
 const SAMPLES: u64 = 128;

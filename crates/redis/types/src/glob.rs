@@ -29,7 +29,7 @@
 //! (Baeza-Yates and Gonnet, 1992), which takes one step per input byte for every 64 elements in the
 //! segment. A `?` at either end of such a segment simply skips a byte.
 //!
-//! [`check`] limits the number of these elements, so that matching a client's pattern takes time
+//! [`check_complexity`] limits the number of these elements, so that matching a client's pattern takes time
 //! linear in the input. [`Pattern::estimated_match_cost`] estimates that time for callers that
 //! match many patterns or long inputs.
 

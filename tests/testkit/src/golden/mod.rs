@@ -6,8 +6,9 @@
 //!            └────────────────── the same? ──────────────────────────────┘
 //! ```
 //!
-//! Each crate defines and runs its own commands. This module provides the common parts: [`check`]
-//! runs and compares the files, [`steps`] iterates over commands and their output, [`words`] splits
+//! Each crate defines and runs its own commands. This module provides the common parts:
+//! [`check_golden_scripts`]
+//! runs and compares the files, `steps` iterates over commands and their output, `words` splits
 //! a line into arguments like `redis-cli`, [`show`] formats replies, and [`preserve_matching_patterns`]
 //! preserves patterns that still match.
 //!

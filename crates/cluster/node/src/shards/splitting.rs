@@ -15,7 +15,7 @@
 //! earlier entries before it serves requests.
 //!
 //! Every node that applies the split creates a replica of the new shard
-//! ([`split`](aryavarth_replication::split)), and learns from its own store which slots moved.
+//! ([`split`]), and learns from its own store which slots moved.
 //! Nodes without a replica learn this from the topology.
 
 use std::collections::BTreeSet;

@@ -3,7 +3,7 @@
 //! The records are scattered across the log, so each one costs a CPU cache miss. The CPU only
 //! overlaps misses that fall within a few hundred instructions, so reading a record must take as
 //! few instructions as possible. [`MappedRecords`] achieves this by caching the address of each
-//! file's mapping. For a single record, [`Segment::record`] is faster.
+//! file's mapping. For a single record, [`Segment::with_record`] is faster.
 
 use super::Segment;
 use crate::cpu_cache::{PREFETCHED_BYTES, prefetch};
@@ -72,7 +72,7 @@ impl<'g> MappedRecords<'g> {
 
     /// Verifies a record and passes it to `take`. Returns `None` if the record is not a
     /// [`PlainSetRecord`] or not mapped, or if the device failed. The caller must then fall back to
-    /// [`Segment::record`], even though `take` may already have been called.
+    /// [`Segment::with_record`], even though `take` may already have been called.
     #[inline]
     pub fn read<R>(
         &mut self,

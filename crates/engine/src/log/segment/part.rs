@@ -43,7 +43,7 @@ impl ValuePart<'_> {
 }
 
 impl Segment {
-    /// Reads a record like [`record`](Segment::record), except that `take` may receive only the
+    /// Reads a record like [`with_record`](Segment::with_record), except that `take` may receive only the
     /// requested part of the value.
     pub fn read_partial_record<R>(
         &self,

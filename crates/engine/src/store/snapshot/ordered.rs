@@ -16,7 +16,7 @@ use crate::store::ordered::OrderedView;
 use crate::store::ordered::{End, KeyRange, Range, key_at_rank};
 use crate::store::{Entry, Keyspace};
 
-/// Operations that depend on key order. They return [`Error::WrongKind`](crate::Error::WrongKind)
+/// Operations that depend on key order. They return [`Error::WrongKind`]
 /// unless the keyspace is [ordered](Keyspace::ordered).
 impl Snapshot {
     /// Returns a double-ended iterator over the entries in `range`.

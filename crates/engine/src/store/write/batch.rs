@@ -108,7 +108,7 @@ impl WriteBatch {
     ///
     /// Anything added before the first call applies to the keyspace that the batch is written
     /// through. All keyspaces must belong to the store that the batch is written to; otherwise the
-    /// write fails with [`Error::OtherStore`](crate::Error::OtherStore).
+    /// write fails with [`Error::OtherStore`].
     ///
     /// ```
     /// # use aryavarth::{Keyspace, KvStore, WriteBatch};
@@ -158,7 +158,7 @@ impl WriteBatch {
     ///
     /// The condition is checked atomically with the write, against the state before the batch. If
     /// it does not hold, nothing is written and the write fails with
-    /// [`Error::Mismatch`](crate::Error::Mismatch).
+    /// [`Error::Mismatch`].
     ///
     /// ```
     /// # use aryavarth::{Error, Expected, KvStore, WriteBatch};

@@ -4,10 +4,9 @@
 use std::sync::atomic::Ordering;
 
 use aryavarth_keyspace::Context;
+use aryavarth_keyspace::batch_size::MAX_BEFORE_LAST;
 use aryavarth_keyspace::error::CommandError;
-use aryavarth_keyspace::handles::batch_limits::{
-    ELEMENT_OVERHEAD, MAX_BEFORE_LAST, RECORD_OVERHEAD,
-};
+use aryavarth_keyspace::handles::batch_limits::{ELEMENT_OVERHEAD, RECORD_OVERHEAD};
 use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_keyspace::handles::probe::TestProbe;
 use aryavarth_write_path::BatchError;

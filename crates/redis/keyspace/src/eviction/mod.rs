@@ -19,7 +19,7 @@
 //! removed first.
 //!
 //! If clients write faster than the thread can evict, their commands are delayed. See
-//! [`limit`](crate::eviction::limit).
+//! [`limit`].
 
 mod access_tracking;
 mod amount;

@@ -1,5 +1,5 @@
 //! Reads the listpacks in RDB payloads, which Redis has used to pack small collections since
-//! version 5. See [`listpack`](crate::listpack) for the format.
+//! version 5. See [`listpack`] for the format.
 
 use super::read::PackedItemSink;
 use crate::listpack::{self, Items};

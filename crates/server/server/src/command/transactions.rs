@@ -107,7 +107,7 @@ mod tests {
     use std::sync::atomic::Ordering;
 
     use aryavarth_connections::session::Transaction;
-    use aryavarth_keyspace::handles::batch_limits::MAX_BEFORE_LAST;
+    use aryavarth_keyspace::batch_size::MAX_BEFORE_LAST;
     use aryavarth_resp::OwnedRequest;
 
     use crate::command::client_for_tests::with_client;

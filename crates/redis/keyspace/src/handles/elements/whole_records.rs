@@ -11,8 +11,9 @@ use std::ops::Range;
 use aryavarth_types::elements::CollectionPart;
 
 use super::Elements;
+use crate::batch_size::MAX_BEFORE_LAST;
 use crate::error::{CommandError, CommandResult};
-use crate::handles::batch_limits::{ELEMENT_OVERHEAD, MAX_BEFORE_LAST};
+use crate::handles::batch_limits::ELEMENT_OVERHEAD;
 
 /// Minimum number of elements for which searching for whole records is worthwhile.
 const MIN_ELEMENTS: usize = 128;

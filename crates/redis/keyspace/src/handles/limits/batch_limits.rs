@@ -1,22 +1,15 @@
 //! Checks that writes fit into a batch, before a command writes anything.
 
-use aryavarth::limits::{MAX_BATCH_BYTES, MAX_SEGMENT_SIZE};
 use aryavarth_acl::KeyOpenMode;
 use aryavarth_settings::MAX_CLUSTERED_VALUE;
 use aryavarth_types::elements;
 use aryavarth_write_path::BatchError;
 
 use crate::Context;
+use crate::batch_size::{MAX_BEFORE_LAST, MAX_CLUSTERED, MAX_WRITTEN};
 use crate::error::{CommandError, CommandResult};
 use crate::handles::context::CommandMode;
 
-/// Maximum total size of a batch in bytes: the store's limit minus some room for headers.
-/// `MAX_BEFORE_LAST` is the corresponding limit on the size of a batch without its last record.
-const MAX_WRITTEN: u64 = MAX_BATCH_BYTES - (1 << 20);
-pub const MAX_BEFORE_LAST: u64 = MAX_SEGMENT_SIZE - (1 << 20);
-/// Maximum size of a batch in a cluster, in bytes: the longest allowed value plus room for earlier
-/// writes.
-pub(crate) const MAX_CLUSTERED: u64 = MAX_CLUSTERED_VALUE + (8 << 20);
 /// Maximum overhead of a record in addition to its key and value, in bytes.
 pub const RECORD_OVERHEAD: u64 = 48;
 /// Maximum overhead of an element's record in addition to its name and value, in bytes.
@@ -115,7 +108,7 @@ impl BatchLimits<'_, '_, '_> {
     }
 
     /// Checks that an element of `length` bytes fits into an otherwise empty batch.
-    pub(crate) fn check_element(&self, length: usize) -> CommandResult {
+    pub(crate) fn check_element_fits(&self, length: usize) -> CommandResult {
         let is_clustered = self.cx.access.data().cluster.is_some();
         if is_clustered && length as u64 > MAX_CLUSTERED { Err(WRITE_TOO_LARGE) } else { Ok(()) }
     }

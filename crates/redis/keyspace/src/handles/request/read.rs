@@ -34,7 +34,7 @@ impl Context<'_, '_> {
         Ok(self.record_hit_or_miss(key, answer))
     }
 
-    /// Like [`open_for_read`](Context::open_for_read), but `take` may receive only the first 32
+    /// Like [`Context::read`], but `take` may receive only the first 32
     /// bytes of the value, along with its full length.
     pub(in crate::handles) fn read_value_prefix<R>(
         &mut self,
@@ -78,7 +78,7 @@ impl Context<'_, '_> {
         lookup_result
     }
 
-    /// Like [`open_for_read`](Context::open_for_read), but does not count a keyspace hit or miss.
+    /// Like [`Context::read`], but does not count a keyspace hit or miss.
     #[inline]
     pub(in crate::handles) fn look_up<R>(
         &mut self,

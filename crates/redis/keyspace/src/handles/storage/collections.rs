@@ -6,7 +6,7 @@
 //! ```
 //!
 //! Most functions here handle both forms. Commands that need only a few elements use the
-//! [map](crate::handles::map) instead.
+//! collection map instead.
 
 use aryavarth::{EntryRef, UnixMillis, WriteEffect};
 use aryavarth_types::elements::{
@@ -64,7 +64,7 @@ enum Content<R> {
 
 /// Reads and writes whole values, whether they are stored in one record or many.
 ///
-/// Reads fail like [`Context::open_for_read`], and with `WRONGTYPE` if the key holds an unexpected
+/// Reads fail like `Context::read`, and with `WRONGTYPE` if the key holds an unexpected
 /// type. Writes fail if they exceed the [limits](crate::handles::batch_limits::BatchLimits) of a
 /// batch.
 pub(crate) struct Collections<'h, 'c, 's> {
@@ -236,7 +236,7 @@ impl Collections<'_, '_, '_> {
         Ok(Value { bytes, tag: value_type.tag(), expires_at })
     }
 
-    /// Like [`open_for_read`](Context::open_for_read), but passes a large collection to `take` as a
+    /// Like [`Context::read`], but passes a large collection to `take` as a
     /// single packed value.
     pub(crate) fn read_whole_value<R>(
         &mut self,
