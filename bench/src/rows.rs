@@ -44,7 +44,8 @@ pub enum Work {
     Ycsb { reads: u64, threads: usize },
     /// Set keys, each synced before it is acknowledged.
     Durable { writers: usize },
-    /// Run transactions that each read and modify two out of at most `keys` keys.
+    /// Run transactions that each read and modify two keys. The `keys` field limits the number of
+    /// keys in the store.
     Transactions { durability: Durability, threads: usize, keys: u64 },
     /// Reopen a store whose process was killed while writing.
     Reopen,

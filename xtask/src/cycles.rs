@@ -8,8 +8,8 @@ use crate::tree::SourceTree;
 /// Maps each pair of importing and imported module to the source location of the first such import.
 type Imports<'a> = BTreeMap<(&'a str, String), String>;
 
-/// Reports the import cycles of the crate `crate_name`. Imports by the module `ignored_module` are
-/// ignored, and the modules in the directories `groups` count as top-level modules.
+/// Reports the import cycles between a crate's top-level modules, skipping imports made by
+/// `ignored_module`. `groups` lists directories whose submodules also count as top-level modules.
 pub fn find_import_cycles(
     tree: &SourceTree,
     crate_name: &str,

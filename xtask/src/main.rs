@@ -5,7 +5,7 @@
 //! one line per finding:
 //!
 //! ```text
-//!  files ─▶ SourceTree ─▶ a check, with its table from rules.rs ─▶ findings, one in each line
+//!  files ─▶ SourceTree ─▶ a check, with its table from rules.rs ─▶ findings, one per line
 //! ```
 //!
 //! Each check is a pure function of the file tree, so it can be tested by violating its rule in a

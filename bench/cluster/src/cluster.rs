@@ -1,10 +1,10 @@
 //! A client for a cluster or a single server that speaks the Redis protocol.
 //!
 //! ```text
-//!  key ─▶ slot ─▶ map ─▶ node ─▶ one connection of this client ─▶ OK
+//!  key ─▶ slot ─▶ map ─▶ node ─▶ connection to that node ─▶ OK
 //!                  ▲                        │
-//!                  │                        ├─ MOVED: ask for a new map, then whom it named
-//!                  └── CLUSTER SLOTS ◀──────┴─ gone, CLUSTERDOWN, TRYAGAIN: a new map, a pause, again
+//!                  │                        ├─ MOVED: refresh the map, retry on the named node
+//!                  └── CLUSTER SLOTS ◀──────┴─ I/O error, CLUSTERDOWN, TRYAGAIN: refresh, retry
 //! ```
 //!
 //! All clients share the slot map, so when many of them receive `MOVED` at the same time, only one
@@ -257,8 +257,8 @@ impl WireClient {
         })
     }
 
-    /// Sends the requests at the indexes `which` to `node` and appends each outcome to `answers`.
-    /// Fails if any reply is missing.
+    /// Sends part of a batch to `node` and appends each outcome to `answers`. The `which` argument
+    /// lists the indexes of the requests to send. Fails if any reply is missing.
     async fn exchange(
         &mut self,
         node: NodeIndex,

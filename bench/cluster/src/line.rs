@@ -1,9 +1,9 @@
 //! Multiplexes many clients over one connection, as most Redis client libraries do.
 //!
 //! ```text
-//!  client ─┐            ┌ what waits, in one write ─▶ ═══ connection ═══▶ node
-//!  client ─┼─▶ queue ───┤                                                   │
-//!  client ─┘            └ who waits, in order ◀──── replies, in order ◀═════╛
+//!  client ─┐            ┌ queued requests, in one write ─▶ ═══ connection ═══▶ node
+//!  client ─┼─▶ queue ───┤                                                        │
+//!  client ─┘            └ waiting clients, in order ◀─── replies, in order ◀═════╛
 //! ```
 
 use std::collections::{HashMap, VecDeque};

@@ -2,10 +2,8 @@
 //! the same client.
 //!
 //! ```text
-//!  options ─▶ N clients, each: draw a batch ─▶ send it ─▶ wait for all of it ─▶ note the time ─┐
-//!                  ▲                                                                           │
-//!                  └───────────────────────────────────────────────────────────────────────────┘
-//!  when the time is over ─▶ the clients' tallies, added up ─▶ one line of JSON
+//!  each client:  generate a batch ─▶ send it ─▶ wait for all replies ─▶ record latency ─▶ repeat
+//!  at the end:   merge the statistics of all clients ─▶ print one line of JSON
 //! ```
 //!
 //! The load is closed-loop: each client has one batch in flight, so the number of clients is the

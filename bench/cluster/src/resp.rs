@@ -1,8 +1,8 @@
 //! A minimal Redis protocol client, sufficient for getting and setting strings over one connection.
 //!
 //! ```text
-//!  out   *3 $3 SET $24 key:… $128 …  *3 $3 SET …        all of a batch in one write
-//!  in    +OK  +OK  -MOVED 77 127.0.0.1:7002             as many replies, in the same order
+//!  out   *3 $3 SET $24 key:… $128 …  *3 $3 SET …        the whole batch in one write
+//!  in    +OK  +OK  -MOVED 77 127.0.0.1:7002             one reply per request, in order
 //! ```
 
 use std::io::{self, Write};

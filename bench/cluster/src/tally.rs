@@ -2,8 +2,8 @@
 //! requests.
 //!
 //! ```text
-//!  latency in µs      0 1 2 … 63 │ 64 65 … 127 │ 128 130 … 254 │ 256 260 …     64 steps each time it doubles
-//!  successes by ms    9 8 0 0 0 0 0 7 9                        the longest run of zeros is the gap
+//!  latency buckets (µs)  0 1 … 63 │ 64 65 … 127 │ 128 130 … 254 │ …   64 buckets per power of two
+//!  successes per ms      9 8 0 0 0 0 0 7 9                            a run of zeros is an outage
 //! ```
 
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -66,7 +66,7 @@ impl Latencies {
         self.max.as_secs_f64() * 1e3
     }
 
-    /// Returns the latency in milliseconds at the quantile `part`, or 0 if the histogram is empty.
+    /// Returns the latency in milliseconds at the given quantile, or 0 if the histogram is empty.
     pub fn quantile_ms(&self, part: f64) -> f64 {
         let rank = ((self.count as f64 * part).ceil() as u64).max(1);
         let mut seen = 0;
@@ -149,8 +149,8 @@ impl Successes {
         longest
     }
 
-    /// Returns the number of successes in each `interval` milliseconds before `end`. The last
-    /// interval may be shorter.
+    /// Divides the run up to `end` into intervals of the given length in milliseconds, and returns
+    /// the number of successful requests in each. The last interval may be shorter.
     pub fn timeline(&self, end: Duration, interval: u64) -> Vec<u64> {
         let counts: Vec<_> = self.until(end).map(u64::from).collect();
         counts.chunks(interval as usize).map(|chunk| chunk.iter().sum()).collect()

@@ -23,7 +23,7 @@ impl Bench<'_> {
     }
 
     /// Overwrites the keys in batches with their values for `version`. Each version has its own
-    /// random key order, and the first `from` keys in that order are skipped.
+    /// random key order, and `from` is the position in that order at which to start.
     pub fn overwrite(&self, store: &dyn Store, version: u32, from: u64) -> Result<()> {
         let order = self.order(version);
         self.set_in_batches(store, from..self.keys, version, |i| order.at(i))

@@ -36,7 +36,8 @@ pub fn write_until_killed(bench: &Bench<'_>, store: &dyn Store, say: Say<'_>) ->
     }
 }
 
-/// Opens the store and gets one key; then checks that no value is older than version `synced`.
+/// Opens the store and gets one key, then checks that no synced write was lost. `synced` is the
+/// minimum version that every value must have.
 pub fn measure(bench: &Bench<'_>, synced: u32, say: Say<'_>) -> Result<()> {
     if bench.task.settings.cold {
         evict(&bench.task.dir)?;

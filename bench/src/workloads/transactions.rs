@@ -11,7 +11,7 @@ use crate::stores::{Durability, Store};
 
 const CHANGED_KEYS: usize = 2;
 
-/// Measures transactions on a store with at most `keys` keys.
+/// Measures the performance of transactions. `keys` limits the number of keys in the store.
 pub fn run(
     bench: &Bench<'_>,
     durability: Durability,

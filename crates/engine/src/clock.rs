@@ -5,7 +5,7 @@
 //! backward.
 //!
 //! ```text
-//!  wall clock     ───────┐ set wrong          ┌── set right
+//!  wall clock     ───────┐ set incorrectly    ┌── corrected
 //!                        └────────────────────┘
 //!  expiry clock   ───────────────────────────────────────▶   monotonic clock + offset
 //! ```
@@ -21,8 +21,8 @@
 //! ```text
 //!                now            recorded
 //!  ───────────────┼────────────────┼──────▶ expiry clock
-//!   has expired: everything        what the manifest says: the clock starts there, or later, after a crash
-//!   that is due by now
+//!   keys with deadlines            time saved in the manifest; after a crash,
+//!   up to now have expired         the clock resumes here or later
 //! ```
 //!
 //! While keys are expiring, the time in the manifest is kept ahead of the current time, so that a
@@ -258,8 +258,8 @@ impl ExpiryClock {
         self.ceiling.store(ceiling.map_or(u64::MAX, |ceiling| ceiling.0), Ordering::Relaxed);
     }
 
-    /// Stops the clock when it reaches `pause_time`, independently of the ceiling. `None` releases
-    /// the hold.
+    /// Pauses the clock when it reaches `pause_time`. This limit applies in addition to the clock's
+    /// ceiling. Passing `None` removes the limit.
     pub fn set_pause_time(&self, pause_time: Option<UnixMillis>) {
         self.hold.store(pause_time.map_or(u64::MAX, |pause_time| pause_time.0), Ordering::Relaxed);
     }
@@ -301,8 +301,8 @@ impl ExpiryClock {
         ClockRecord { time: self.now(), deviation: self.wall_clock_deviation() }
     }
 
-    /// Returns the clock state to write to the manifest, whose time may be up to `LEAD` in the
-    /// future.
+    /// Returns the clock state to write to the manifest, whose time may be up to
+    /// `MANIFEST_TIME_LEAD` in the future.
     pub(crate) fn state_for_manifest(&self) -> ClockRecord {
         let record = self.current_state();
         let pledged = UnixMillis(self.pledged.load(Ordering::Relaxed));

@@ -6,10 +6,10 @@
 //!
 //! ```text
 //!  victim (sealed)                  survivors (open)             index
-//!  ┌──┬──┬──┬──┬──┐   copy live     ┌──┬──┬──┐   swap, if it     K ─▶ victim    becomes
+//!  ┌──┬──┬──┬──┬──┐   copy live     ┌──┬──┬──┐   update if it    K ─▶ victim    becomes
 //!  │A │x │K │x │x │ ─────────────▶  │… │A │K │   still points    K ─▶ survivors
 //!  └──┴──┴──┴──┴──┘                 └──┴──┴──┘   at the victim
-//!        then: sync survivors ─▶ manifest without victim ─▶ remove its file
+//!        then: sync the survivors ─▶ remove the victim from the manifest ─▶ delete its file
 //! ```
 //!
 //! Records are copied in batches. After writing a batch, compaction updates the index for all of
@@ -24,8 +24,8 @@
 //!
 //! # Invariants
 //! - Only sealed segments are rewritten, so the copied records are synced and complete.
-//! - No index entry is displaced in the part of a segment that a rewrite has reached (see
-//!   `keyspaces::blind`).
+//! - Once a rewrite has reached a record, a write must read that record before it replaces the
+//!   record's index entry (see `keyspaces::blind`).
 //! - A tombstone is dropped only when all other segments were created after it, so that no older
 //!   record of its key remains for it to shadow (see `Segment::born`). An expired `Set` that is not
 //!   in the index counts as a tombstone, because it may shadow an older `Set`.
@@ -86,7 +86,8 @@ const REARRANGE_YIELDING: f64 = 0.25;
 pub enum CompactionGoal {
     /// Reduce stale data to the percentage that the options allow.
     Busy,
-    /// The store is idle, so reduce stale data further than the configured percentage requires.
+    /// The store is idle, so keep compacting even after stale data has fallen below the configured
+    /// percentage.
     Idle,
     /// Reclaim all stale data.
     Full,

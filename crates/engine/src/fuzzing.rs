@@ -278,8 +278,8 @@ pub fn fuzz_operations(bytes: &[u8]) {
 
 // --- random input without a fuzzer ---
 
-/// Calls `target` with `times` random inputs of up to `max_input_length` bytes. The seeds are
-/// fixed, so failures are reproducible.
+/// Calls `target` repeatedly with random inputs of up to `max_input_length` bytes. The `times`
+/// argument is the number of calls. The seeds are fixed, so failures are reproducible.
 ///
 /// # Panics
 /// Panics if the target does, with the seed in the message.

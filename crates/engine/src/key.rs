@@ -3,7 +3,7 @@
 //! ```text
 //!  (7_u16, "ab", -1_i16)  ─▶  00 07 │ 61 62 00 00 │ 7f ff
 //!                             │       │             └ the sign bit is flipped
-//!                             │       └ ends with two zeros; a zero in it becomes 00 ff
+//!                             │       └ ends with two zeros; an embedded zero becomes 00 ff
 //!                             └ the most significant byte first
 //! ```
 

@@ -6,12 +6,12 @@
 //! write-ahead log, and a write stores its value only once.
 //!
 //! ```text
-//!  set ─▶ append ─▶ sync, shared by all who wait ─▶ apply ─▶ acknowledged
+//!  set ─▶ append ─▶ sync (group commit) ──────────▶ apply ─▶ acknowledged
 //!            │                                        │
 //!            ▼                                        ▼
-//!   segments/0000000007.seg ◀─── location ──  index: 8 bytes a slot, no keys
+//!   segments/0000000007.seg ◀─── location ──  index: 8 bytes per slot, no keys
 //!            ▲                                        ▲
-//!            └──────────── read, proven by its checksum ◀──── get
+//!            └──────────── read and verify the checksum ◀──── get
 //! ```
 //!
 //! The index stores no keys, so it needs about ten bytes per key regardless of key length. Each

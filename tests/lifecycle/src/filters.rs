@@ -2,7 +2,7 @@
 //! Bloom module.
 //!
 //! ```text
-//!  add items, and note the replies ─▶ an event ─▶ all items are found, and the replies are the same
+//!  add items and record the filters' state ─▶ run an event ─▶ verify the items and the state
 //! ```
 //!
 //! A Redis without the module can neither store nor load these filters. They are therefore removed

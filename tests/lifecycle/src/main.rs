@@ -7,7 +7,7 @@
 //! the site and the model must contain the same data.
 //!
 //! ```text
-//!  settings.rs ─┐                        ┌─▶ our site ─┐
+//!  settings.rs ─┐                        ┌─▶ site ─────┐
 //!  events.rs ───┼─▶ coverage ─▶ script ──┤             ├─▶ same contents? ─▶ shrink, report
 //!  commands.txt ┘                        └─▶ model ────┘
 //! ```

@@ -3,9 +3,9 @@
 //! the same data.
 //!
 //! ```text
-//!  procedures/*.txt ─┐            ┌─▶ side of Redis ─┐
-//!                    ├─▶ script ──┤      trial       ├─▶ verdict ─▶ shrink, report
-//!  seed ─▶ draw ─────┘            └─▶ our side ──────┘
+//!  procedures/*.txt ─┐            ┌─▶ run on Redis ─────┐
+//!                    ├─▶ script ──┤                     ├─▶ compare ─▶ shrink and report failures
+//!  seed ─▶ generate ─┘            └─▶ run on Aryavarth ─┘
 //! ```
 
 mod draw;

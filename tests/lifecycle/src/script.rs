@@ -1,9 +1,9 @@
 //! The text format of a lifecycle run, which can be read, edited and replayed.
 //!
 //! ```text
-//! settings topology=replicated durability=os      the choices that are not the default
+//! settings topology=replicated durability=os      settings that differ from the defaults
 //! write                                           an event
-//!     SELECT 3                                    its commands, one pipeline that begins in
+//!     SELECT 3                                    the event's commands, pipelined and starting in
 //!     SADD {a}set1 @members:0:300                 database 0; `arguments.rs` explains `@`
 //! failover
 //!     MULTI ; SET {a}soon x PX 300 ; EXEC         commands that are kept together

@@ -1,8 +1,8 @@
 //! The command-line runner for the simulation.
 //!
 //! ```text
-//!  aryavarth-sim --seeds 0..1000        each seed of the range; a failing one prints how to run it again
-//!  aryavarth-sim --seed 17 --print      one seed, with all that happens
+//!  aryavarth-sim --seeds 0..1000        runs each seed, and prints how to reproduce any failure
+//!  aryavarth-sim --seed 17 --print      runs one seed and prints every event
 //!  aryavarth-sim --seeds 0..100 --bug StaleOverlay
 //!  aryavarth-sim --seed 1 --nodes 100   a cluster grows, loses a zone and shrinks
 //! ```

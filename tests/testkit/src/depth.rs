@@ -27,8 +27,8 @@ static DEPTH: LazyLock<TestDepth> = LazyLock::new(|| match env::var("TEST_DEPTH"
     other => panic!("TEST_DEPTH must be quick, full or exhaustive, but is {other:?}"),
 });
 
-/// Returns `quick` in a plain `cargo test`, and `full` at the greater depths. The values are
-/// typically numbers of seeds or rounds.
+/// Returns the `quick` argument in a plain `cargo test`, and the `full` argument if `TEST_DEPTH`
+/// asks for a more thorough run. The values are typically numbers of seeds or rounds.
 pub fn quick_or_full<T>(quick: T, full: T) -> T {
     if *DEPTH == TestDepth::Quick { quick } else { full }
 }
@@ -38,13 +38,16 @@ pub fn is_exhaustive() -> bool {
     *DEPTH == TestDepth::Exhaustive
 }
 
-/// Returns the number of random inputs for a fuzz target that gets `full` inputs at full depth.
+/// Returns how many random inputs a fuzz target should try at the current `TEST_DEPTH`. The
+/// argument is the count for `TEST_DEPTH=full`, which is scaled down for quick runs and up for
+/// exhaustive ones.
 pub fn fuzz_input_count(full: u64) -> u64 {
     if is_exhaustive() { full * 50 } else { quick_or_full(full / 16, full) }
 }
 
-/// Yields one of every `one_in` consecutive cases in a plain `cargo test`, starting with the first,
-/// and all cases at the greater depths. `cases` may be endless.
+/// Samples test cases. A plain `cargo test` gets one case from each block of consecutive cases,
+/// starting with the very first case, and `one_in` is the block size. More thorough runs get all
+/// cases. `cases` may be endless.
 pub fn sample<I: IntoIterator>(cases: I, one_in: u64) -> impl Iterator<Item = I::Item> {
     sample_in_round(cases, one_in, 0)
 }

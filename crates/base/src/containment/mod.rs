@@ -9,8 +9,10 @@
 //! the duration of the call.
 //!
 //! ```text
-//!  request ─▶ contain_panic ─▶ command, query, index, Lua ─▶ without_panic_containment ─▶ store, write path, Raft
-//!  the process exits    │   `Err(Panicked)`                                │  the process exits
+//!  running code                                         effect of a panic
+//!  request handling                                     the process exits
+//!    └▶ contain_panic: command, query, index, Lua       returns `Err(Panicked)`
+//!         └▶ without_panic_containment: store, Raft     the process exits
 //! ```
 //!
 //! # Invariants

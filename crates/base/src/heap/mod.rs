@@ -7,7 +7,7 @@
 //! that allocates 3 MB and then frees 1 MB shows about 2 MB on its meter.
 //!
 //! ```text
-//!  CountingAllocator ─▶ balance of the thread: allocated − freed ─▶ HeapMeter: its growth since a start
+//!  CountingAllocator ─▶ per-thread balance (allocated − freed) ─▶ HeapMeter: growth of the balance
 //! ```
 //!
 //! The allocator never rejects an allocation. It is up to the owner of a meter to compare it with a

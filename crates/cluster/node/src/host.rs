@@ -26,7 +26,7 @@ pub trait Host: Send + Sync + 'static {
     /// to another shard. No writes to those keys are in flight.
     fn renew(&self, shard: ShardId);
 
-    /// Executes client requests forwarded by node `from` and returns the replies.
+    /// Executes client requests that another node has forwarded, and returns the replies.
     fn answer(&self, from: NodeId, requests: Bytes) -> BoxedFuture<Bytes>;
 
     /// Accepts a pipe from another node and returns the stream of messages to send back, or `None`

@@ -1,9 +1,10 @@
 //! Tracks whether this node may serve each shard. Workers check this for every command.
 //!
 //! ```text
-//!                    replica here?   leads, ready, lease valid?
-//!   Absent ◀── no ──────┤                  │
-//!                       └── yes ──▶ Leads(lease) ─ or ─ Unsure ─ or ─ Elsewhere(leader)
+//!  this node has no running replica                     ─▶ Absent
+//!  this node is the leader, is ready and holds a lease  ─▶ Leads(lease)
+//!  another node is known to be the leader               ─▶ Elsewhere(leader)
+//!  otherwise                                            ─▶ Unsure
 //! ```
 //!
 //! A shard is *closed* before a leadership transfer, which holds back new writes so that those in

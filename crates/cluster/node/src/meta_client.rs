@@ -19,8 +19,8 @@ use crate::timeouts::MAJORITY_TIMEOUT;
 
 /// How long to look for the leader of the meta group.
 const LEADER_TIMEOUT: Timeout = Timeout::from_secs(5);
-/// The timeout of an admin request restarts for each new meta group leader that is tried, but only
-/// for this many leaders.
+/// Maximum number of times that an admin request's timeout is restarted. It restarts whenever the
+/// request is sent to a new leader of the meta group.
 const MAX_LEADERS: usize = 4;
 /// Delay before a request to the leader of the meta group is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(50);

@@ -6,8 +6,8 @@
 //! for routing clients.
 //!
 //! ```text
-//!  change ─▶ entry of the meta group ─▶ applied ─▶ follow_topology ─┐
-//!  heartbeats of other nodes ───────────────────────────────────────┴─▶ install_topology ─▶ views, for clients
+//!  topology change, applied from the log ─▶ follow_topology ─┐
+//!  topology received in a heartbeat response ────────────────┴─▶ install_topology ─▶ routing
 //! ```
 
 use std::sync::Arc;

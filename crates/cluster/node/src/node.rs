@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!  no identity file ── StartupMode::Found ──▶ founding ─┐
-//!                   ── StartupMode::Join ───▶ joining ──┼──▶ member: groups, heartbeats, reconciler … until it stops
+//!                   ── StartupMode::Join ───▶ joining ──┼──▶ running cluster member
 //!                   ── StartupMode::Listed ─▶ joining, or founding after CLUSTER INIT
 //!                   ── StartupMode::Resume ─▶ waits for CLUSTER MEET
 //! ```

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  \0aryavarth\0topology        in the meta group: the nodes, shards and replicas
-//!  \0aryavarth\0clock\0<shard>  in each shard: its time mark
+//!  \0aryavarth\0clock\0<shard>  in each shard: the time up to which its keys may expire
 //! ```
 //!
 //! Each shard also has two keys for [splits](aryavarth_replication::split), as well as the keys of

@@ -8,7 +8,7 @@
 //!                  do the clocks of a majority agree? ── yes ─▶ uses their median
 //!                         │ no
 //!                         ▼
-//!                  nothing expires, and no shard is led, until they do
+//!                  no key expires and no shard is served until they agree
 //! ```
 //!
 //! Once set, the shared clock advances with the host's monotonic clock and corrects its drift

@@ -1,7 +1,7 @@
 //! Replicates entries and snapshots to followers and processes their responses.
 //!
 //! ```text
-//!  raft-rs: what is next ─▶ ReplicationTask ─▶ the caller reads entries ─▶ request ─▶ answer ─▶ raft-rs
+//!  raft-rs ─▶ ReplicationTask ─▶ the caller reads entries ─▶ request ─▶ response ─▶ raft-rs
 //! ```
 //!
 //! On its own, raft-rs would resend a probe after every heartbeat. Because an entry can be as large
@@ -90,7 +90,8 @@ impl<D: Clone> Raft<D> {
         }
     }
 
-    /// Returns whether the follower still needs the entries at the start of `delivery`.
+    /// Returns whether a replication task is still current, meaning that it starts with the entry
+    /// that the follower needs next.
     pub fn is_replication_task_needed(&self, delivery: &ReplicationTask) -> bool {
         let ReplicationTask::Entries { to, term, indexes } = delivery else { return false };
         let Some(ReplicationTask::Entries { indexes: due, .. }) = self.delivery(*to) else {
@@ -99,8 +100,8 @@ impl<D: Clone> Raft<D> {
         (*term, indexes.start, indexes.is_empty()) == (self.vote.term, due.start, due.is_empty())
     }
 
-    /// Builds the append request for the first entries of `delivery`. Returns `None` if the
-    /// follower no longer needs them.
+    /// Builds the append request for a replication task. `entries` may be just a prefix of the
+    /// task's range. Returns `None` if the follower no longer needs them.
     pub fn send_entries(
         &mut self,
         delivery: &ReplicationTask,

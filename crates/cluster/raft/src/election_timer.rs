@@ -1,8 +1,8 @@
 //! Decides when a node starts an election, and tracks the promise on which leader leases rely.
 //!
 //! ```text
-//!  last request of the leader     promise ends                    pre-vote, vote, new leader
-//!     ├──────────── `lease` ───────────┤── `election`, or the turn ──┤── two syncs ──┤
+//!  last request from the leader   promise expires             election starts    new leader
+//!     ├──────────── `lease` ───────────┤── `election` or `turn` ──┤── two syncs ──┤
 //! ```
 //!
 //! By responding to a leader, a follower *promises* not to vote for any other node for one lease

@@ -1,7 +1,7 @@
 //! Compact state for a Raft member whose only remaining work is to keep the leader's lease alive.
 //!
 //! ```text
-//!  Raft ── all entries applied and acknowledged ──▶ IdleMember ── any other input, or silence ──▶ Raft
+//!  Raft ── all entries applied and acknowledged ──▶ IdleMember ── other input or timeout ──▶ Raft
 //! ```
 //!
 //! In an idle group, every heartbeat is identical and only updates a few timestamps. An
@@ -52,8 +52,8 @@ pub struct FollowerContact {
     pub seen_at: Option<Time>,
 }
 
-/// Returns the start of the leader's current lease. This is the latest time such that a majority of
-/// voters, counting the leader, have renewed the lease at or after it.
+/// Returns the start of the leader's current lease, which is the most recent renewal time that a
+/// majority of the voters have reached. The leader always counts towards that majority.
 fn promised_by_majority(contacts: &[FollowerContact]) -> Option<Time> {
     let all = || contacts.iter().filter_map(|it| it.promised_at).chain([Time::NEVER]);
     let others = if planted!(IdleLeaseOfMinority) { contacts.len().min(2) } else { contacts.len() };

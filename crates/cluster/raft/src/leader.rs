@@ -106,8 +106,8 @@ impl<D: Clone> Raft<D> {
         }
     }
 
-    /// Returns the highest value that a majority has reached, using `own` as the leader's value and
-    /// `of` to get each follower's.
+    /// Returns the highest value, such as a log position, that a majority of the voters have
+    /// reached. `own` is the leader's value, and the closure returns the value of a follower.
     fn quorum_value<T: Ord + Copy>(
         &self,
         own: T,

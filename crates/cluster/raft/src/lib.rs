@@ -2,7 +2,7 @@
 //! network.
 //!
 //! ```text
-//!  time, proposals, requests, answers, finished syncs ─▶ Raft ─▶ writes, requests, answers
+//!  time, proposals, requests, responses, completed syncs ─▶ Raft ─▶ writes, requests, responses
 //! ```
 //!
 //! Consensus bugs tend to appear only under rare interleavings of messages, crashes and timeouts.

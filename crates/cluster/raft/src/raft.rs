@@ -3,7 +3,8 @@
 //! ```text
 //!  follower ── timeout, and a majority of pre-votes ──▶ candidate ── majority of votes ──▶ leader
 //!      ▲                                                    │                                │
-//!      └──────────── a later term, or the leader of this one ┴── also: no majority answers ──┘
+//!      ├──── sees a higher term or an elected leader ───────┘                                │
+//!      └──── sees a higher term or loses its quorum ─────────────────────────────────────────┘
 //! ```
 
 use std::collections::BTreeMap;

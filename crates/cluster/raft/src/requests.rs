@@ -38,9 +38,9 @@ impl<D: Clone> Raft<D> {
         let after = match answer {
             Response::Accepted if is_append && !planted!(AckBeforeSync) => self.outputs.written,
             _ if planted!(VoteBeforeSync) => self.outputs.synced,
-            // While the commit of a configuration change is being synced, only the first heartbeat
-            // waits for that sync. Later ones do not, so that a slow disk cannot cause the leader's
-            // lease to expire.
+            // Respond without waiting if a sync that records a committed configuration change was
+            // already pending when this heartbeat arrived. If every heartbeat waited for that sync,
+            // a slow disk could cause the leader's lease to expire.
             Response::Accepted if is_heartbeat && was_syncing => {
                 return DeferredReply { answer: Response::Syncing, after: self.outputs.vote };
             }

@@ -68,7 +68,7 @@ fn leader() -> Raft<()> {
     raft
 }
 
-/// Ticks twice per lease period, from time zero until `leases` periods have passed.
+/// Ticks twice per lease period, from time zero until the given number of lease periods has passed.
 fn wait(raft: &mut Raft<()>, leases: u32) {
     for tick in 0..=2 * leases {
         raft.set_time(Time(LEASE * tick / 2));

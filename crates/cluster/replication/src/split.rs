@@ -11,8 +11,8 @@
 //! in snapshots and recovered after a crash like any other write.
 //!
 //! ```text
-//!  \0aryavarth\0split\0<shard>  of that shard: the shards that have what was its own, two bytes each
-//!  \0aryavarth\0born\0<shard>   of that shard: the configuration that it begins with
+//!  \0aryavarth\0split\0<shard>  the ids of the shards split off from it, two bytes each
+//!  \0aryavarth\0born\0<shard>   the shard's initial Raft configuration
 //! ```
 //!
 //! Because no data is moved, keys of the new group also appear in the old group's log. A scan for a
@@ -79,8 +79,8 @@ pub(crate) fn decode(record: &[u8]) -> BTreeSet<ShardId> {
     numbers.map(ShardId).collect()
 }
 
-/// Returns the writes that split the new shard `into` off from `shard`, with `voters` as the voters
-/// of the new group.
+/// Returns the writes that split `shard` in two. `into` is the id of the new shard, and `voters`
+/// are the voters of its Raft group.
 ///
 /// # Errors
 /// Fails if the store cannot be read or `voters` is not a valid configuration.
@@ -91,7 +91,8 @@ pub fn build_split_batch(
     voters: &[(NodeId, String)],
 ) -> std::result::Result<WriteBatch, Error> {
     let mut all = child_shards(store, shard)?;
-    // The range of the new shard ends at the start of the ranges that were split off earlier.
+    // Record the higher-numbered shards from earlier splits for the new shard too, because its slot
+    // range ends where the first of them begins.
     let behind: BTreeSet<ShardId> = all.range(into..).copied().filter(|s| *s != into).collect();
     all.insert(into);
     let mut batch = WriteBatch::new();

@@ -225,8 +225,8 @@ impl Watchdog {
         self.longest_millis.store(0, Ordering::Relaxed);
     }
 
-    /// Grants the current sync enough extra time to write `bytes` bytes, replacing any earlier
-    /// allowance.
+    /// Grants the current sync enough extra time to write the given number of bytes, replacing any
+    /// earlier allowance.
     pub fn extend_sync_time_limit(&self, bytes: u64) {
         let extra = Duration::from_secs(bytes / MIN_DISK_THROUGHPUT);
         self.sync_allowance_millis.store(extra.as_millis() as u64, Ordering::Relaxed);
@@ -334,8 +334,8 @@ mod tests {
             Observer { watchdog: Watchdog::for_node(Timing::default()), now: BootInstant::now() }
         }
 
-        /// Runs periodic checks for `seconds` seconds and returns the activity that is stalled at
-        /// the end, if any.
+        /// Runs periodic checks for the given number of seconds, and returns the activity that is
+        /// stalled at the end, if any.
         fn observe(&mut self, seconds: u32) -> Option<Activity> {
             for _ in 0..seconds * 4 {
                 self.now = self.now + INTERVAL;

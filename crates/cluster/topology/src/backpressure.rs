@@ -33,12 +33,13 @@ pub struct Backpressure {
 }
 
 impl Backpressure {
-    /// Returns the number of write operations at which a batch stops accepting commands.
+    /// Returns the number of write operations at which a batch is full and accepts no further
+    /// commands.
     pub fn max_batch_operations(self) -> usize {
         ((self.target / 2).div_duration_f64(self.effect_time) as usize).max(MIN_BATCH)
     }
 
-    /// Returns the size in bytes at which a batch stops accepting commands.
+    /// Returns the size in bytes at which a write batch is full and accepts no further commands.
     pub fn max_batch_bytes(self) -> u64 {
         self.rate.map_or(u64::MAX, |rate| rate.get().div_ceil(8))
     }

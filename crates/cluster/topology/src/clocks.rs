@@ -4,7 +4,7 @@
 //! ```text
 //!        −1 day                       0  ·· ·  +0.2 s                    +3 h
 //!  ────────┼──────────────────────────┴──┴─┴─────┴─────────────────────────┼──▶
-//!        wrong                    they agree: their median counts        wrong
+//!        wrong                    majority: the median is used           wrong
 //! ```
 
 /// Two clocks agree if they differ by at most this many milliseconds.

@@ -8,7 +8,7 @@
 //! example, the steps copy some shards to it as a learner and then promote it to a voter.
 //!
 //! ```text
-//!  key ─▶ slot ─▶ shard ─▶ its Raft group ─▶ voters on nodes            one read, one write
+//!  key ─▶ slot ─▶ shard ─▶ its Raft group ─▶ voters on nodes            (routing a request)
 //!
 //!            ┌───────────── Topology ◀── the meta group's log ◀── TopologyChange ◀─┐
 //!            │                 │                                                   │

@@ -84,7 +84,7 @@ impl Node {
 }
 
 impl NodeState {
-    /// Returns whether a node may transition from this state to `to`.
+    /// Returns whether a node may transition from this state to the given one.
     pub fn can_transition_to(self, to: NodeState) -> bool {
         use NodeState::*;
         matches!(

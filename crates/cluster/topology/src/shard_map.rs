@@ -1,9 +1,9 @@
 //! Tracks which shards exist and which slots each one owns.
 //!
 //! ```text
-//!  number   1      2      3      4      5      6      7      8       ranges of slots, all alike
-//!  open     ●                    ●             ●
-//!  slots    1 owns 1 2 3         4 owns 4 5    6 owns 6 7 8
+//!  slot range     1   2   3   4   5   6   7   8
+//!  open shards    ●           ●       ●
+//!  owning shard   1   1   1   4   4   6   6   6
 //! ```
 //!
 //! The slots are divided into equal, numbered ranges, one for every shard that could ever exist. A

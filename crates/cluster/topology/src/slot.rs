@@ -1,7 +1,7 @@
 //! Hash slots, the 16384 partitions into which Redis Cluster divides the key space.
 //!
 //! ```text
-//!  user:1000            ─▶ all of it          ┐
+//!  user:1000            ─▶ the whole key      ┐
 //!  {user:1000}.follows  ─▶ user:1000, the tag ┴▶ CRC-16/XMODEM ─▶ mod 16384 ─▶ slot
 //! ```
 //!

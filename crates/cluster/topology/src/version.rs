@@ -4,7 +4,7 @@
 //! ```text
 //!  cluster version    1                          │ 2
 //!  nodes              old ─▶ old and new ─▶ new ─┤ new
-//!                      ◀──── can go back ────    finalized
+//!                      ◀─── can downgrade ───    finalized
 //! ```
 //!
 //! Each release supports two cluster versions: its own and that of the previous release. A feature

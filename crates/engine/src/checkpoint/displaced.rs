@@ -21,8 +21,9 @@ pub(super) fn encode(out: &mut Vec<u8>, keyspace: KeyspaceNumber, displaced: &Di
     out.extend_from_slice(&displaced.by);
 }
 
-/// Decodes the displaced entries of `keyspace`, skipping those whose records are outside the
-/// segments in `places`. Returns `None` if `bytes` is malformed.
+/// Decodes the displaced entries of `keyspace`, which are index entries that writes replaced
+/// without reading their records. Skips an entry if its record is outside the segments listed in
+/// `places`. Returns `None` if `bytes` is malformed.
 pub(super) fn decode(
     mut bytes: &[u8],
     keyspace: KeyspaceNumber,

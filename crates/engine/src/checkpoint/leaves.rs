@@ -152,8 +152,8 @@ impl CheckpointReader<'_> {
     }
 }
 
-/// Calls `take` for each leaf in a block. Entries whose records are not covered by `places` are
-/// removed from the leaf first.
+/// Passes each leaf in a block to the `take` callback. An entry is removed from its leaf beforehand
+/// if its record is outside the segments listed in `places`.
 fn for_each_leaf(
     file: &[u8],
     block: &Range<u64>,
@@ -207,8 +207,8 @@ pub fn restore(
     Ok(())
 }
 
-/// Appends the record locations in a block to `found`, skipping those outside the segments in
-/// `places`.
+/// Appends the record locations stored in a block of leaves to the `found` list. Skips records that
+/// are outside the segments listed in `places`.
 pub fn collect_record_locations(
     file: &[u8],
     block: &Range<u64>,

@@ -167,7 +167,8 @@ impl Checkpointer {
     }
 }
 
-/// Writes the tables of an index, and adds its displaced entries to `all_displaced`.
+/// Writes the hash tables of an index to the checkpoint. Entries that writes have replaced without
+/// reading their records are appended to `all_displaced` instead.
 fn put_tables(
     (out, all_displaced): (&mut CheckpointWriter, &mut Vec<u8>),
     covered: &CoveredSegments<'_>,

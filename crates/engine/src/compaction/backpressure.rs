@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!  garbage   0 ──────── trigger ──────── 8/9 of the limit ──────── limit ────────▶
-//!                       compaction       no background work        writers get credit for
-//!                       begins           pauses                    3/4 of what it frees
+//!                       compaction       background work runs      writers may append 3/4
+//!                       begins           without pauses            of the reclaimed bytes
 //! ```
 //!
 //! By default, garbage is limited to 40 % of the log or four and a half segments, whichever is

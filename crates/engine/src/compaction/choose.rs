@@ -15,8 +15,9 @@ use crate::options::Options;
 pub(super) const IDLE_STALE_PERCENT_THRESHOLD: u64 = 8;
 /// Percentage of tombstones in the log at which old segments are rewritten to get rid of them.
 const TOMBSTONE_TRIGGER: u64 = 10;
-/// A full compaction rewrites old segments if tombstones exceed the log size divided by this value.
-const FULL_TOMBSTONES: u64 = 4;
+/// Determines how much of the log may consist of tombstones before a full compaction rewrites old
+/// segments to drop them. A value of 4 allows a quarter of the log's bytes.
+const FULL_COMPACTION_TOMBSTONE_DIVISOR: u64 = 4;
 /// Small segments are merged once there are more than this many. A segment is small if it is less
 /// than a quarter of the usual size.
 const SMALL_SEGMENTS: usize = 8;
@@ -34,8 +35,9 @@ pub(super) struct VictimSegment {
 /// Restricts which output segment may receive the records of the segment being compacted.
 pub(super) enum OutputConstraint {
     Any,
-    /// The output must be a new segment. A tombstone can only be dropped once no older segment
-    /// remains, and the purpose of this rewrite is to get rid of such an old segment.
+    /// The records must be copied to a new segment. This rewrite removes an old segment so that
+    /// newer tombstones can be dropped, and copying into another old segment would defeat that
+    /// purpose.
     Younger,
     /// The output must have a compression dictionary, preferably the given one.
     Compressed(Arc<Dictionary>),
@@ -171,7 +173,7 @@ impl SegmentSurvey {
                 length / TOMBSTONE_TOLERANCE_DIVISOR
             }
             CompactionGoal::Full | CompactionGoal::Gather | CompactionGoal::Shrink => {
-                length / FULL_TOMBSTONES
+                length / FULL_COMPACTION_TOMBSTONE_DIVISOR
             }
             CompactionGoal::Busy | CompactionGoal::Idle => {
                 length * TOMBSTONE_TRIGGER / 100 + compactor.segments.typical_segment_size() / 4

@@ -52,8 +52,8 @@ pub(super) enum SkipCompressionScope {
     /// Compression is skipped for this rewrite only. The rewritten segment is considered for
     /// compression again later.
     ForNow,
-    /// The decision not to compress applies until the store is closed, so a newly trained
-    /// dictionary is tried first.
+    /// The segment will not be considered for compression again until the store is reopened. A
+    /// newly trained dictionary is therefore tried before giving up.
     Final,
 }
 
@@ -169,7 +169,8 @@ impl Compressor {
     }
 
     /// Returns the best dictionary for a sample, with its compression ratio. Trains a new one if
-    /// the data has changed, or if the current dictionary's ratio is above `enough`.
+    /// the data has changed, or if the current dictionary's ratio is worse (higher) than the
+    /// `enough` threshold.
     fn best_for(
         &mut self,
         sample: &CompressionSample,

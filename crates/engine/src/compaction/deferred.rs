@@ -3,7 +3,7 @@
 //! are sorted by section first.
 //!
 //! ```text
-//!  victim      [ m x c H x t a ]     x: stale; H: of a hashed keyspace
+//!  victim      [ m x c H x t a ]     x: stale; H: record of a hashed keyspace
 //!  survivors   [ … H a c m t ]
 //! ```
 //!

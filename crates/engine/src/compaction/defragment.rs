@@ -30,8 +30,8 @@
 //!   otherwise rewrite the half-emptied sources. Checkpoints count them as stale immediately.
 //! - Only segments that compaction may rewrite are defragmented, so their space can be reclaimed.
 //! - The maintenance lock is released after each step.
-//! - In the background, originals and garbage together exceed the
-//!   [backpressure](super::backpressure) limit by at most one step.
+//! - In the background, the garbage and the original records that have been copied together exceed
+//!   the [backpressure](super::backpressure) limit by at most one step.
 
 mod batch;
 mod merge;

@@ -1,9 +1,9 @@
 //! Decides what happens to a record when its segment is rewritten.
 //!
 //! ```text
-//!  ┌───────┬───────┬──────────┐ ┌───────┐ ┌───────┬──────────┐
-//!  │ Entry │ Set a │ Remove b │ │ Set c │ │ Set d │ Remove e │     c, d and e do not belong to an entry. They stay
-//!  └───────┴───────┴──────────┘ └───────┘ └───────┴──────────┘     valid if entries of their shard are truncated
+//!  ┌───────┬───────┬──────────┐ ┌───────┐ ┌───────┬──────────┐   c, d and e are not part of a Raft
+//!  │ Entry │ Set a │ Remove b │ │ Set c │ │ Set d │ Remove e │   entry, so they stay valid if the
+//!  └───────┴───────┴──────────┘ └───────┘ └───────┴──────────┘   shard's Raft log is truncated
 //! ```
 
 use std::ops::Range;

@@ -7,12 +7,12 @@
 //! ```text
 //!  victim      [ a x b x │ c x x d ]     1. copy and sync the live records of the last part
 //!  survivors   [ … c d ]                 2. record the new end of the victim in the manifest
-//!  victim      [ a x b x ]               3. truncate its file, which frees more than the copy took
+//!  victim      [ a x b x ]               3. truncate the file to free the space of that part
 //! ```
 //!
 //! # Invariants
-//! - A part is removed only after its live records are durable elsewhere and all readers have left
-//!   it.
+//! - A part is removed only after its live records are durable elsewhere and all readers have
+//!   finished reading it.
 //! - The remainder of the victim counts as another segment in which tombstones may shadow older
 //!   records.
 //! - No part is removed while there is a hold on a value in the victim, or if there has been one

@@ -123,7 +123,7 @@ impl CompactionWriter {
             .run(rewriting, deferred)
     }
 
-    /// Makes all copies durable and removes the old segment.
+    /// Syncs the records that were copied out of the old segment, and then removes that segment.
     fn finish(&mut self, compactor: &Compactor, victim: &Arc<Segment>) -> Result<()> {
         assert!(
             victim.is_being_rewritten_at(victim.end_offset()),
@@ -236,8 +236,8 @@ impl Rewrite<'_> {
         Ok(())
     }
 
-    /// Flushes the buffered copies and pauses once enough work has been done. Returns `Break` if
-    /// the store is closing.
+    /// Flushes the buffer of copied records and pauses once enough work has been done. Returns
+    /// `Break` if the store is closing.
     fn end_step_if_due(&mut self) -> Result<ControlFlow<()>> {
         if self.survivors.scratch.len() < STEP_BYTES && !self.throttle.should_pause() {
             return Ok(ControlFlow::Continue(()));

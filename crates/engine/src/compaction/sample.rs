@@ -28,9 +28,10 @@ const MIN_COMPRESSED_VALUE: usize = 64;
 /// A value is stored compressed only if that shrinks it by at least `1 / LEAST_SAVING` of its
 /// length.
 const LEAST_SAVING: usize = 8;
-/// A dictionary is limited to the segment size divided by this value.
+/// Limits the size of a compression dictionary to `1 / PART_OF_SEGMENT` of the segment size.
 const PART_OF_SEGMENT: u64 = 64;
-/// A dictionary is limited to the size of its training data divided by this value.
+/// Limits the size of a compression dictionary to `1 / PART_OF_TRAINING` of the size of its
+/// training data.
 const PART_OF_TRAINING: usize = 16;
 /// Minimum size in bytes of a trained dictionary. Below this size, the beginning of a value serves
 /// as the dictionary instead.

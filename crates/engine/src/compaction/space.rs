@@ -28,8 +28,8 @@ pub enum ReclaimOutcome {
     Enough,
     /// No segment is left to rewrite.
     Over,
-    /// A reader or another maintenance task is preventing progress. Further copies would only use
-    /// up the disk reserve.
+    /// A reader or another maintenance task is preventing progress. Copying more records would only
+    /// use up the disk reserve.
     Blocked,
 }
 
@@ -57,7 +57,7 @@ impl Compactor {
     ///
     /// Callers normally stop accepting writes before the disk is full. This handles writes that
     /// were already in flight, and writes that failed because compaction was using the space for
-    /// its copies.
+    /// its output.
     #[cold]
     fn compact_and_grow<T>(&self, mut write: impl FnMut() -> Result<T>) -> Result<T> {
         let mut attempts = 1;
@@ -102,7 +102,8 @@ impl Compactor {
         }
     }
 
-    /// Announces the rewrite of a segment, so that its copies are not mistaken for live data.
+    /// Tells the disk reserve that a segment is about to be rewritten. While the returned guard
+    /// exists, the space taken by compaction's output is treated as only temporarily in use.
     pub(super) fn borrow_disk_space(&self) -> CompactionLoan<'_> {
         self.segments.reserve.lend_to_compaction(self.segments.reserve_quotas(0))
     }

@@ -359,9 +359,10 @@ fn store_commits(
     Ok(())
 }
 
-/// Updates the index to point to the record copies in `moves`. The copies all belong to one
-/// keyspace, and `written` holds their encoded bytes. Some copies merge a value with a newer
-/// deadline, and the result says whether the update succeeded for all of those.
+/// Updates the index to point to the new locations of the records listed in `moves`. The records
+/// all belong to one keyspace, and `written` holds their encoded bytes. Compaction may have merged
+/// some of the values with a newer deadline. Returns `false` if the index update failed for any
+/// such value.
 fn swap(
     contents: &StoreContents,
     output: &ActiveSegment,

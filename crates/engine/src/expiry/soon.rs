@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  a write with a near deadline ─┐
-//!  the sweep, as it passes by ───┴─▶ ticks of 64 ms: [key key] [ ] [key] … ─▶ due ─▶ removed
+//!  the background expiry sweep ──┴─▶ 64 ms buckets: [key key] [ ] [key] … ─▶ due ─▶ removed
 //! ```
 //!
 //! The queue takes 16 bytes per key and only holds hints. Keys that it misses are found by the

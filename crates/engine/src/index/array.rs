@@ -4,12 +4,12 @@
 //! reaches a bucket that has never been full:
 //!
 //! ```text
-//!              tag 0x80… of 4 buckets: home 2       e an entry
-//!                              ▼                    D DELETED
-//! ┌────────────┬────────────┬────────────┬─────────┐. EMPTY
+//!            tag 0x80… has home bucket 2 of 4           e = entry
+//!                              ▼                        D = DELETED
+//! ┌────────────┬────────────┬────────────┬─────────┐    . = EMPTY
 //! │ e e . . .. │ e e e e e. │ e e e D e e│ e e . . │
 //! └────────────┴────────────┴────────────┴─────────┘
-//!                            no . here ──▶ ends here
+//!                         no EMPTY slot ──▶ the search ends here
 //! ```
 //!
 //! # Invariants

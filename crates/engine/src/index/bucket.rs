@@ -1,11 +1,11 @@
 //! A hash bucket, whose slots occupy one cache line.
 //!
 //! ```text
-//!          insert                   remove, the bucket was ever full
+//!          insert                   remove (bucket has been full)
 //!   EMPTY ───────▶ entry ─────────────────────────────────────▶ DELETED
 //!     ▲              │ ▲                                           │
 //!     └──────────────┘ └───────────────────────────────────────────┘
-//!   remove, it never was full                    insert
+//!   remove (bucket has never been full)          insert
 //! ```
 //!
 //! # Invariants

@@ -5,11 +5,11 @@
 //! record is verified later, and its entry is restored if it turns out to belong to another key.
 //!
 //! ```text
-//!             table                 displaced
-//!  before     tag ─▶ record ?
-//!  set K      tag ─▶ new record     record ? by K
-//!  verified   tag ─▶ new record                       the record was K's: nearly always
-//!     or      tag ─▶ new record, record of V          another key's: its entry is restored
+//!                    table                           displaced entries
+//!  before            tag ─▶ old record
+//!  after setting K   tag ─▶ new record               old record (key unknown), displaced by K
+//!  old key is K      tag ─▶ new record               none: the entry is discarded (usual case)
+//!  old key differs   tag ─▶ new record, old record   none: the entry is restored
 //! ```
 //!
 //! # Invariants
@@ -35,12 +35,13 @@ use crate::reclaim::Guard;
 #[derive(Clone, Debug)]
 pub struct DisplacedEntry {
     pub entry: HashIndexEntry,
-    /// The key whose write displaced the entry.
+    /// The key of the write that replaced this index entry.
     pub by: Box<[u8]>,
 }
 
 impl DisplacedEntry {
-    /// Estimates the memory in bytes needed to track an entry displaced by `key`.
+    /// Estimates the memory, in bytes, needed to keep an old index entry that a write of `key` has
+    /// replaced without reading its record.
     pub fn estimated_memory(key: &[u8]) -> u64 {
         56 + key.len() as u64
     }
@@ -55,17 +56,20 @@ type List = BTreeMap<u64, Box<[u8]>>;
 /// has been verified.
 #[derive(Default)]
 pub(super) struct DisplacedEntries {
-    /// The per-table lists, which are allocated when the first entry is displaced.
+    /// One list of replaced but unverified entries for each hash table. The lists are allocated on
+    /// first use.
     lists: OnceLock<Lists>,
     count: AtomicU64,
-    /// Total number of displaced entries that have been moved back into their tables.
+    /// Total number of replaced entries that were moved back into their hash tables, because they
+    /// turned out to belong to a different key with the same hash.
     restored: AtomicU64,
     pauses: AtomicU64,
 }
 
 struct Lists {
     by_table: Box<[Mutex<List>]>,
-    /// Bytes of memory used by displaced entries across all indexes of the store.
+    /// Bytes of memory used to keep replaced index entries until they have been checked for hash
+    /// collisions. The counter is shared by all indexes of the store.
     bytes: Arc<AtomicU64>,
 }
 
@@ -169,8 +173,8 @@ impl Index {
         found
     }
 
-    /// Returns the record locations of the displaced index entries that match `hash`, excluding
-    /// entries that were displaced by a write of `key` itself.
+    /// Returns the record locations of index entries that may belong to `key`, but were replaced by
+    /// a write to a different key with the same hash.
     fn displaced_by_others(&self, hash: KeyHash, key: &[u8]) -> Vec<Location> {
         let list = self.displaced.list(self.position(hash.table()));
         let entries = list.iter().flat_map(|list| with_tag(list, hash.tag()));
@@ -255,15 +259,17 @@ impl Index {
         self.was_complete_since(restored).then_some(len)
     }
 
-    /// Returns the total number of displaced entries that have been restored.
+    /// Returns how many index entries have been restored after being replaced by a write to a
+    /// different key with the same hash.
     #[inline]
     pub fn restored_entry_count(&self) -> u64 {
         self.displaced.restored.load(Ordering::SeqCst)
     }
 
-    /// Returns whether the hash tables have contained every key ever since
-    /// [`restored_entry_count`](Index::restored_entry_count) returned `restored`. If the result is
-    /// `false`, a lookup during that time may have missed a key whose entry was displaced.
+    /// Returns whether the hash tables have contained every key since an earlier call to
+    /// [`restored_entry_count`](Index::restored_entry_count). Pass the result of that call as
+    /// `restored`. A key can be temporarily missing if a write to a colliding key has replaced its
+    /// entry.
     #[inline]
     fn was_complete_since(&self, restored: u64) -> bool {
         // The order of these loads matters, because restoring an entry increments the restore
@@ -300,7 +306,8 @@ impl Index {
         DisplacementPauseGuard(&self.displaced.pauses)
     }
 
-    /// Waits for the current writer, and then calls `visit` for each displaced entry.
+    /// Waits for the current writer, and then calls `visit` for each entry that a write has
+    /// replaced without reading its record.
     pub fn for_each_displaced_entry(&self, mut visit: impl FnMut(TableNumber, HashIndexEntry)) {
         drop(self.counts());
         if self.displaced.count.load(Ordering::SeqCst) == 0 {
@@ -312,7 +319,8 @@ impl Index {
         }
     }
 
-    /// Returns `entry` together with the key that displaced it, or `None` if it is not displaced.
+    /// Looks for `entry` among the index entries that writes have replaced without reading their
+    /// records. If it is found, returns it together with the key of the write that replaced it.
     pub fn find_displaced_entry(
         &self,
         table: TableNumber,
@@ -322,8 +330,8 @@ impl Index {
         Some(DisplacedEntry { entry, by })
     }
 
-    /// Discards a displaced entry after its record has turned out to belong to the same key as the
-    /// write that displaced it. Returns `false` if the entry was already gone.
+    /// Discards a replaced index entry once its record is confirmed to be an old version of the
+    /// written key, rather than a hash collision. Returns `false` if the entry was already gone.
     pub fn discard_displaced_entry(&self, table: TableNumber, displaced: &DisplacedEntry) -> bool {
         let Some(mut list) = self.displaced.list(self.position(table)) else { return false };
         list.remove(&displaced.entry.to_bits()).inspect(|by| self.displaced.subtract(by)).is_some()
@@ -355,8 +363,8 @@ impl IndexWriter<'_> {
         assert!(earlier.is_none(), "an entry is in the table or displaced, not both");
     }
 
-    /// Moves the entry of `key` back to its table, if another key has displaced it. The record at
-    /// `location` must belong to `key`.
+    /// Moves the entry of `key` back to its table, if it was replaced by a write to another key
+    /// with the same hash. The record at `location` must belong to `key`.
     #[inline]
     pub fn restore_key(&mut self, hash: KeyHash, key: &[u8], location: Location) {
         if self.index.displaced.count.load(Ordering::SeqCst) > 0 {

@@ -1,8 +1,10 @@
 //! An undo history of index changes, from which snapshots reconstruct earlier entries.
 //!
 //! ```text
-//!  snapshot begins at 3     change 3: a ─▶ other location     change 4: b is removed
-//!  its entry of a: the one before change 3;  of b: before change 4;  of c: that in the tables
+//!  Lookups in a snapshot that was taken just before change 3:
+//!    key a   overwritten by change 3   ─▶ use the old entry saved with change 3
+//!    key b   removed by change 4       ─▶ use the old entry saved with change 4
+//!    key c   unchanged                 ─▶ use the current entry in the tables
 //! ```
 //!
 //! While a snapshot exists, writers record each change here before applying it. A snapshot reader

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  bucket   │ slot 0 │ slot 1 │ … │ slot 7 │
-//!  marks      byte 0: the lowest bits of the marks of all slots … byte 4: the highest ones
+//!  marks      byte 0: bit 0 of each slot's mark … byte 4: bit 4 of each slot's mark
 //! ```
 //!
 //! Marks are stored as bit planes, and cost 0.8 bytes per key in an index that is three quarters

@@ -5,10 +5,10 @@
 //! overlay.
 //!
 //! ```text
-//!  writer   publish ──── slot after slot ──── withdraw
+//!  writer   publish ─── update each slot ──── withdraw
 //!              │                                 │
 //!  reader      ├── the overlay, then the tables ─┤── the tables ──▶
-//!              └ from here on it sees all changes
+//!              └ all changes are visible from this point
 //! ```
 //!
 //! If a batch changes several indexes, their overlays share a [`VisibilityGate`]. Readers ignore an

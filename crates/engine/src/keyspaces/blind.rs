@@ -8,8 +8,9 @@
 //! cover many records.
 //!
 //! ```text
-//!  set ─▶ one entry has the tag ─▶ displace it ····· later, in the order of the log ─▶ read its key
-//!                                                      the same key: stale bytes ◀─┴─▶ another: restore
+//!  write    exactly one entry matches the hash ─▶ set that entry aside as displaced
+//!  verify   read the key of the old record ─┬─ same key ──────▶ count the record as stale
+//!                                           └─ different key ─▶ restore the entry
 //! ```
 //!
 //! | operation | handling of displaced entries |
@@ -24,7 +25,8 @@
 //! # Invariants
 //! - A displaced record is not rewritten, and its segment is neither truncated nor removed.
 //! - A displaced record is a `Set`, so it refers to no other record.
-//! - An entry stays displaced as long as its key cannot be read. Its owner is never guessed.
+//! - An entry stays displaced as long as its key cannot be read. The store never guesses which key
+//!   it belongs to.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -74,8 +76,8 @@ impl DisplacedEntryBacklog {
         (segments.memory.bytes() / SHARE_OF_BUDGET).max(MIN_BACKLOG_BYTES)
     }
 
-    /// Returns an upper bound in bytes on the memory that displaced entries can use under the
-    /// current budget.
+    /// Returns an upper bound, in bytes, on the memory used to keep replaced index entries until
+    /// they are checked for hash collisions. The bound depends on the current memory budget.
     pub fn max_bytes(&self, segments: &Segments) -> u64 {
         let more = if segments.memory.is_exceeded() {
             DisplacedEntryBacklog::memory_limit(segments)
@@ -89,8 +91,9 @@ impl DisplacedEntryBacklog {
         self.bytes.load(Ordering::Relaxed) == 0
     }
 
-    /// Returns whether enough displaced index entries have accumulated to start verifying them. The
-    /// threshold is below the limit, to leave room for writes that arrive during the verification.
+    /// Returns whether enough replaced index entries have accumulated to start checking them for
+    /// hash collisions. The threshold is below the limit, to leave room for writes that arrive
+    /// during the verification.
     pub fn needs_verification(&self, segments: &Segments) -> bool {
         self.bytes.load(Ordering::Relaxed) >= DisplacedEntryBacklog::memory_limit(segments) / 4 * 3
     }
@@ -170,13 +173,15 @@ pub fn verify_blind_writes_if_due(segments: &Segments, keyspaces: &Keyspaces) {
     }
 }
 
-/// Verifies the index entries that blind writes have displaced in one keyspace. See
-/// [`verify_all_blind_writes`].
+/// Checks one keyspace for hash collisions among the index entries that writes replaced without
+/// reading their records. See [`verify_all_blind_writes`].
 pub fn verify_keyspace_blind_writes(segments: &Segments, keyspace: &KeyspaceState) -> Result<()> {
     verify(segments, [keyspace].into_iter(), |_| true)
 }
 
-/// Verifies the displaced entries that point into one segment. See [`verify_all_blind_writes`].
+/// Checks for hash collisions among the index entries that writes replaced without reading their
+/// records. Only entries that point into the given segment are checked. See
+/// [`verify_all_blind_writes`].
 pub fn verify_segment(segments: &Segments, keyspaces: &Keyspaces, segment: &Segment) -> Result<()> {
     verify_before(segments, keyspaces, segment, u64::MAX)
 }
@@ -206,8 +211,8 @@ pub fn keep_index_complete<'k>(
     Some(pause)
 }
 
-/// Returns the exact number of keys in a keyspace, reading the records of displaced entries if
-/// necessary.
+/// Returns the exact number of keys in a keyspace. If writes have replaced index entries without
+/// reading the old records, this first reads those records to rule out hash collisions.
 pub fn len(segments: &Segments, keyspace: &KeyspaceState) -> u64 {
     keyspace.index.exact_len().unwrap_or_else(|| {
         let _pause = keep_index_complete(segments, keyspace);
@@ -220,7 +225,7 @@ pub fn len(segments: &Segments, keyspace: &KeyspaceState) -> u64 {
 /// entry.
 ///
 /// ```text
-///  │ copied │ copied │ in the page cache │ sets are still blind         │
+///  │ copied │ copied │ in the page cache │ blind writes still allowed   │
 /// ```
 #[must_use]
 pub struct RewriteGuard<'a> {
@@ -230,8 +235,9 @@ pub struct RewriteGuard<'a> {
 }
 
 impl<'a> RewriteGuard<'a> {
-    /// Starts the rewrite of a segment, and verifies the displaced index entries that point into
-    /// its first chunk. The caller must hold the maintenance lock.
+    /// Starts the rewrite of a segment, beginning with its first chunk. If writes have replaced
+    /// records in that chunk without reading them, those records are now checked for hash
+    /// collisions. The caller must hold the maintenance lock.
     ///
     /// # Errors
     /// Fails in the same cases as [`verify_all_blind_writes`].
@@ -246,9 +252,9 @@ impl<'a> RewriteGuard<'a> {
         Ok(rewriting)
     }
 
-    /// Extends the part of the segment that is marked as being rewritten to one chunk beyond
-    /// `offset`, and verifies the displaced index entries that point into that part. Does nothing
-    /// if `offset` is already within it.
+    /// Advances the rewrite of the segment to one chunk beyond `offset`. If writes have replaced
+    /// records in that range without reading them, those records are now checked for hash
+    /// collisions. Does nothing if the rewrite already covers `offset`.
     ///
     /// # Errors
     /// Fails in the same cases as [`verify_all_blind_writes`], after which the rewrite must be

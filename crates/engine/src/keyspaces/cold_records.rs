@@ -4,7 +4,7 @@
 //! miss enables read-ahead for the records that follow:
 //!
 //! ```text
-//!  looked up    ▪ . . . ▪ . . . ▪ . . . ▪ . . . ▪ . . .
+//!  probed       ▪ . . . ▪ . . . ▪ . . . ▪ . . . ▪ . . .
 //!               hit     miss    hit     hit     hit
 //!  read ahead           ├───────── 1024 records ─────────▶
 //! ```

@@ -187,8 +187,9 @@ impl KeyIndex {
         TableNumber::all().step_by(TableNumber::COUNT / parts)
     }
 
-    /// Returns the locations of all records in a partition, including displaced ones, which may be
-    /// stale. This blocks writers, though only briefly for an ordered index.
+    /// Returns the locations of all records in a partition. The result includes records that writes
+    /// replaced without reading them, which may be stale. This blocks writers, though only briefly
+    /// for an ordered index.
     pub fn locations(&self, partition: TableNumber) -> Vec<Location> {
         match self {
             KeyIndex::Hashed(index) => {

@@ -103,8 +103,8 @@ impl KeyspaceState {
         self.last_in_ranges.store(last.0, Ordering::Release);
     }
 
-    /// Reapplies the recorded range removals to the index, skipping the first `removals` of them.
-    /// Returns the record locations of the removed keys.
+    /// Reapplies the recorded range removals to the index. The `removals` argument is the number of
+    /// initial removals to skip. Returns the record locations of the removed keys.
     ///
     /// # Errors
     /// Fails if a record needed for a key comparison cannot be read, in which case some keys may

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  keys   a        f          k     n        t
-//!         ├────────┤          ├─────┼────────┤       each with the last sequence that it removes
+//!         ├────────┤          ├─────┼────────┤       each range applies up to a sequence number
 //! ```
 //!
 //! The manifest stores the removed ranges after the list of keyspaces:

@@ -1,7 +1,7 @@
 //! The data structures for group commit, in which one sync serves all waiting writers.
 //!
 //! ```text
-//!  writer ─ append ─▶ pending ─┐                 leader (the first writer to find none)
+//!  writer ─ append ─▶ pending ─┐                 leader (one of the waiting writers)
 //!  writer ─ append ─▶ pending ─┼─ take all ─▶ sync ─▶ apply ─▶ hand over ─▶ wake each writer
 //!  writer ─ append ─▶ pending ─┘
 //! ```

@@ -1,9 +1,9 @@
 //! Splits a store's memory budget between the page cache and the record cache.
 //!
 //! ```text
-//!  length of the log, in budgets   0 ─────── 1 ───────────────── 1⅔ ─────────────▶
-//!  record cache                      none    │ log − budget       │ two thirds of the budget
-//!  a missing record is read                  through the page cache │ directly
+//!  log size ÷ budget   0 ─────── 1 ─────────────────────── 1⅔ ──────────────────────▶
+//!  record cache size     none    │ log size − budget       │ two thirds of the budget
+//!  cache misses use              │ the page cache          │ direct I/O
 //! ```
 //!
 //! While the log fits in the budget, the page cache holds all of it and no other cache is needed.

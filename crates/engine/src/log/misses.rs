@@ -5,8 +5,8 @@
 //! missed records into memory, and the read is retried.
 //!
 //! ```text
-//!  thread that serves many   read ─▶ not in memory: fails, and is noted ─▶ take ┐    ┌▶ read again
-//!  another thread                                                               └ fetch ┘
+//!  serving thread    read ─▶ not in memory: fail and record a miss ─┐         ┌─▶ retry the read
+//!  fetching thread                                                  └─ fetch ─┘
 //! ```
 //!
 //! The mode is thread-local, so it does not have to be passed to each read. Writes must never run
@@ -105,7 +105,8 @@ pub(super) fn exceeds_max_record_length(record_length: usize) -> bool {
 /// loaded into.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FetchScope {
-    /// Only the record is needed, so it goes into the record cache.
+    /// The read needs this record but none of its neighbors, so the record is loaded into the
+    /// record cache.
     Record,
     /// The record is needed for a range scan, so it is loaded into the page cache instead of the
     /// record cache.

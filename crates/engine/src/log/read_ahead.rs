@@ -142,8 +142,8 @@ fn parts(mut places: Vec<Location>, most: u64) -> Vec<(Location, Range<u64>)> {
     runs.map(|run| (run[0], run[0].offset()..run[run.len() - 1].offset() + RECORD)).collect()
 }
 
-/// Returns the distance between two records if they are in the same segment and at most `most`
-/// bytes apart.
+/// Returns the distance in bytes from one record to a later one. Returns `None` if they are in
+/// different segments, are out of order, or are further apart than the limit given in `most`.
 fn short_distance(from: Location, to: Location, most: u64) -> Option<u64> {
     let distance = to.offset().checked_sub(from.offset())?;
     (from.slot() == to.slot() && distance <= most).then_some(distance)

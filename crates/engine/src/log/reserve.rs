@@ -16,26 +16,27 @@
 //!
 //! Some space is *unsettled*: it is neither spare nor counted as garbage, but may soon be. This is
 //! true of the copies that a running compaction has made, of a removed segment that is still open,
-//! and of a replicated entry that has not yet superseded the records that it overwrites. No write
-//! is accepted because of such space, but a write that needs it waits instead of being rejected.
+//! and of a replicated entry that has not yet superseded the records that it overwrites. Such space
+//! does not count as available, but a write that needs it waits instead of being rejected.
 //!
 //! # Invariants
 //! - The file contains no data. After a crash, it may be missing, shorter or longer.
 //! - A write that grows the store is accepted only while the reserve is complete, and an update
-//!   leaves the share for removals untouched. Live data therefore never occupies that share, except
-//!   for a [`SpaceClaim::Remainder`] until the data that it replaces has been removed.
-//! - A removal leaves compaction its share, or half the sum of spare space and garbage if that is
-//!   less. Because a removal creates at least as much garbage as it writes, no number of removals
-//!   can lower this limit, and compaction never plans to use more than the limit.
+//!   never uses the space reserved for removals. Live data therefore never occupies that space,
+//!   except for a [`SpaceClaim::Remainder`] until the data that it replaces has been removed.
+//! - A removal must leave a minimum of space for compaction. This limit is compaction's quota in
+//!   the reserve, or half the sum of spare space and garbage if that is less. Because a removal
+//!   creates at least as much garbage as it writes, no number of removals can lower this limit, and
+//!   compaction never plans to use more than the limit.
 //!
 //! It follows that compaction can always make progress, and that it gives back all the space that
 //! removals have used. After that, a removal can again use half of the spare space. This holds even
 //! for a store that never had a complete reserve, such as a copy on a volume that is barely large
 //! enough.
 //!
-//! Compaction cannot move a value that is larger than its share, or free anything that precedes
+//! Compaction cannot move a value that is larger than its quota, or free anything that precedes
 //! such a value in its segment. As the only exception to the limit, removing such a value may use
-//! compaction's share.
+//! compaction's quota.
 
 mod bulk_removal;
 
@@ -58,9 +59,9 @@ const MIN_SHARE: u64 = 4 * BLOCK;
 const MAX_FOR_REMOVES: u64 = 192 << 20;
 /// Maximum space reserved for updates, in bytes.
 const MAX_FOR_UPDATES: u64 = 64 << 20;
-/// Tombstones are tolerated up to the size of the log divided by this value, and only the excess
-/// counts as reclaimable garbage. The reason is that dropping tombstones may require rewriting
-/// every segment.
+/// Determines how many bytes of tombstones are tolerated: a value of 256 allows 1/256 of the log's
+/// size. Only the excess counts as reclaimable garbage, because dropping tombstones may require
+/// rewriting every segment.
 pub const TOMBSTONE_TOLERANCE_DIVISOR: u64 = 256;
 /// Maximum free space at which the disk counts as nearly full, in bytes.
 const MAX_MARGIN: u64 = 1 << 30;
@@ -97,8 +98,9 @@ pub enum SpaceClaim {
     Growth,
     /// A write that changes existing data and may add a little, such as a deadline.
     Update,
-    /// A write that helps to delete part of some data, by copying the remainder so that the
-    /// original can be removed. Such a write must leave enough space for that removal.
+    /// A write that is part of a partial deletion. It copies the data that should be kept, so that
+    /// the original can then be removed as a whole. It must leave enough disk space for that
+    /// removal.
     Remainder,
     /// A write that does not increase the amount of live data. Replicated log entries also use this
     /// claim, because their leader has already checked for space.
@@ -123,7 +125,8 @@ pub struct ReserveQuotas {
     margin: u64,
     /// Bytes of the log that compaction can free.
     garbage: u64,
-    /// Bytes that may become spare space or garbage once the work in progress has finished.
+    /// Bytes that may become free or reclaimable soon, once a running compaction has finished or
+    /// pending replicated entries have been applied.
     unsettled: u64,
 }
 
@@ -152,12 +155,14 @@ impl ReserveQuotas {
         }
     }
 
-    /// Adds `bytes` that may become spare space or garbage once the work in progress has finished.
+    /// Returns these quotas with `bytes` added to the space that may become free or reclaimable
+    /// soon, for example when a running compaction finishes.
     pub fn with_unsettled_bytes(self, bytes: u64) -> ReserveQuotas {
         ReserveQuotas { unsettled: self.unsettled.saturating_add(bytes), ..self }
     }
 
-    /// Returns the quotas under the assumption that all unsettled space can be reclaimed.
+    /// Returns the quotas that would apply if all the space held by running compactions and
+    /// unapplied entries turned out to be reclaimable.
     fn best_case(self) -> ReserveQuotas {
         ReserveQuotas { garbage: self.garbage.saturating_add(self.unsettled), unsettled: 0, ..self }
     }
@@ -289,12 +294,13 @@ struct State {
     releases_for_compaction: u64,
     /// The number of [`CompactionLoan`]s that exist.
     loans: u32,
-    /// The sum of spare space and garbage before the current loans, or 0 if there are none.
+    /// The total of free, reserved and reclaimable bytes before the running segment rewrites began,
+    /// or 0 if none is running.
     recoverable_before_loans: u64,
 }
 
-/// A guard under which the disk space that disappears is attributed to compaction, and is therefore
-/// expected to return.
+/// A guard that is held while compaction rewrites a segment. Any disk space consumed during that
+/// time is attributed to compaction, and is expected to become free again afterwards.
 #[derive(Debug)]
 pub struct CompactionLoan<'a>(&'a DiskReserve);
 
@@ -309,7 +315,8 @@ impl Drop for CompactionLoan<'_> {
 }
 
 impl State {
-    /// Returns the sum of spare space and garbage on a disk with `free` bytes.
+    /// Returns the total of free, reserved and reclaimable space in bytes. The `free` argument is
+    /// the disk's current free space.
     fn recoverable(&self, free: u64) -> u64 {
         free.saturating_add(self.held() + self.shares.garbage)
     }
@@ -334,7 +341,8 @@ pub struct DiskReserve {
     /// Whether the last check found enough free disk space for the store to grow by at least a
     /// tenth.
     is_ample: AtomicBool,
-    /// The number of bytes reserved for removals in addition to their ordinary share.
+    /// Extra bytes reserved for one large removal, on top of the space that is always reserved for
+    /// removals.
     bulk_removal: AtomicU64,
     /// Whether an oversized file may be truncated. Initially it may not, because it could hold the
     /// space for a [bulk removal](bulk_removal) that the application is about to request again.

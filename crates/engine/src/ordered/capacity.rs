@@ -3,8 +3,8 @@
 //!
 //! ```text
 //!  0 ───────────────── keys, and memory ────────────────▶ │ reserve │ end
-//!       writes add keys up to here, and are then refused ─┘         │
-//!       recovery, and what was logged before, up to here ───────────┘
+//!       limit for new writes ─────────────────────────────┘         │
+//!       limit for recovery and already logged writes ───────────────┘
 //! ```
 //!
 //! A write can be rejected only before it is logged, and at that point the tree does not yet

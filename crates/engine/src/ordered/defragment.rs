@@ -7,7 +7,7 @@
 //! ```text
 //!  before    ▓░░▓░░░ ▓▓░▓▓░▓ ▓░▓▓▓░▓    a dropped snapshot or removed keys have left gaps
 //!  drained   ░░░▓░░░ ▓▓▓▓▓░▓ ▓░▓▓▓░▓    no new node goes to the first chunk
-//!  after             ▓▓▓▓▓▓▓ ▓░▓▓▓░▓    the first chunk was removed after its last node
+//!  after             ▓▓▓▓▓▓▓ ▓░▓▓▓░▓    the first chunk is released once it is empty
 //! ```
 //!
 //! Moving a node is an ordinary copy-on-write change: a batch copies the node and publishes a new

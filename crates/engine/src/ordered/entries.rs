@@ -7,7 +7,7 @@
 //!
 //! ```text
 //!  prefix "user:0", tags "012" "013" "047"     the keys start with "user:0012", "user:0013", …
-//!     │ a key without the prefix comes: shorten_prefix, without reading
+//!     │ a key without the prefix is inserted: shorten_prefix, which reads no records
 //!     ▼
 //!  prefix "user:", tags "001" "001" "004"      two entries tie: a search for them reads records
 //!     │ after a split, if entries tie or soon will: extend_prefix, which reads each key once

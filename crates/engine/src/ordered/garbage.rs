@@ -5,7 +5,7 @@
 //! versions have finished.
 //!
 //! ```text
-//!  batch 7 replaces a node ─▶ queue: (node, 7) ─▶ readers of versions before 7 have left ─▶ free
+//!  batch 7 replaces a node ─▶ queue: (node, 7) ─▶ readers of versions before 7 finish ─▶ free
 //!                                                   │ a snapshot of version 5 needs it
 //!                                                   └─▶ kept until the snapshot is dropped
 //! ```

@@ -4,8 +4,8 @@
 //! chunk, whose size is a whole number of four-word *allocation units*.
 //!
 //! ```text
-//!  directory ─▶ ┌─ chunk 0 ─┬─ chunk 1 ─┬─ … ─┐      a unit has 4 words. A block, the memory of a
-//!               │ ▓▓▓░▓▓▓▓░ │ ▓▓░▓▓▓▓▓░ │     │      node, has the units it needs and no header
+//!  directory ─▶ ┌─ chunk 0 ─┬─ chunk 1 ─┬─ … ─┐      ▓ = allocated to a node
+//!               │ ▓▓▓░▓▓▓▓░ │ ▓▓░▓▓▓▓▓░ │     │      ░ = free
 //!               └───────────┴───────────┴─────┘
 //! ```
 //!

@@ -7,7 +7,7 @@
 //! and then compares the full keys in the log.
 //!
 //! ```text
-//!              root ── published as a whole with each batch
+//!              root ── replaced atomically by each batch
 //!               │
 //!        ┌──────┴──────┐      inner nodes: separators, and the number of entries below each child,
 //!        ▼             ▼      for ranks, counts and random choice in O(log n)

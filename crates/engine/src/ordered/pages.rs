@@ -10,7 +10,7 @@
 //!  longest   the maximum of each pair, up to the root:
 //!                    9
 //!                5       9
-//!              5   0   9   2    ◀── one value a page
+//!              5   0   9   2    ◀── one value per page
 //! ```
 //!
 //! An allocation takes the first run that is long enough. Live blocks therefore cluster at low

@@ -68,7 +68,8 @@ impl Writer {
         }
     }
 
-    /// Returns whether `leaf` can be merged with a neighbor once only `left` entries remain in it.
+    /// Returns whether `leaf` can be merged with a neighbor after a removal. The `left` argument is
+    /// the number of entries that will remain in the leaf.
     fn can_merge_leaf(&self, leaf: Child, left: usize) -> bool {
         let has_heads = Leaf::load(self.arena.memory(), leaf).has_inline_key_prefixes();
         (!has_heads || left < FEW_ENTRIES / 2) && self.can_merge(left, 0)

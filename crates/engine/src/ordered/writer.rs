@@ -162,8 +162,8 @@ impl Writer {
         self.discard(leaf.block, leaf_size_in_units(self.header(leaf.block)));
     }
 
-    /// Removes `removed` entries (0 or 1) at index `at` and inserts `new` there, if given. Returns
-    /// the updated leaf.
+    /// Edits a leaf at index `at`. Deletes the entry there if `removed` is 1 rather than 0, and
+    /// then inserts the `new` entry if one is given. Returns the updated leaf.
     #[inline]
     pub fn splice(
         &mut self,

@@ -7,11 +7,11 @@
 //! must be reported.
 //!
 //! ```text
-//!  lock ─▶ manifest ─▶ segments ─▶ newest good checkpoint ─▶ replay what it does not cover ─▶ open
-//!            │            │               │                        │
-//!          none: new    missing,       invalid:            no record here:
-//!          or KVS1      not its own:   not used            see [`torn_tail`]
-//!                       corruption
+//!  lock ─▶ read manifest ─▶ open segments ─▶ load checkpoint ─▶ replay the remaining log
+//!            │                │                │                  │
+//!          if missing:      if missing or    if invalid:        at an invalid record:
+//!          a new or KVS1    from another     ignore it          see `torn_tail`
+//!          store            store: corruption
 //! ```
 //!
 //! # Invariants

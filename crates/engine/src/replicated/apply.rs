@@ -1,7 +1,8 @@
 //! Applies committed entries of replicated logs to the index.
 //!
 //! ```text
-//!  records of an entry ─▶ gather ─▶ prefetch index buckets ─▶ prefetch old records ─▶ look up all keys ─▶ update the index
+//!  collect the entry's records ─▶ prefetch index buckets ─▶ prefetch old records
+//!                              ─▶ look up all keys ─▶ update the index
 //! ```
 //!
 //! Each write in an entry is called an effect. Applying an effect to a key that is not in the CPU

@@ -5,7 +5,7 @@
 //! full.
 //!
 //! ```text
-//!  run: the place of its first entry │ offset, length, sequence │ offset, length, sequence │ …
+//!  run: location of the first entry │ offset, length, sequence │ offset, length, sequence │ …
 //! ```
 //!
 //! The entries in a run have consecutive indexes, and otherwise differ only in their offset, length

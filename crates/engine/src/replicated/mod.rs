@@ -5,8 +5,8 @@
 //! sets and removals that are its *effects*.
 //!
 //! ```text
-//!  shard 1: append ──┐                      ┌─▶ sync, one for all ─▶ (a majority has it) ─▶ apply: index
-//!  shard 2: append ──┼─▶ the node's one log ┤
+//!  shard 1: append ──┐                      ┌─▶ shared sync ─▶ quorum reached ─▶ update the index
+//!  shard 2: append ──┼─▶ the physical log ──┤
 //!  shard 3: vote   ──┘                      └─▶ read, for followers that are behind
 //!
 //!  an entry:   ┌ Entry: term, index, committed ┬ Set k v ┬ Remove k ┐      one batch
@@ -205,9 +205,9 @@ impl KvStore {
         })
     }
 
-    /// Returns a purge point for each replicated log. This is its newest retained entry after which
-    /// the physical log has grown by more than `bytes` bytes. Until such old entries are purged,
-    /// their segments cannot be compacted.
+    /// Returns a purge point for each replicated log. The purge point is the log's last entry in
+    /// the old segments. A segment counts as old if the total size of the later segments exceeds
+    /// `bytes`. Until such old entries are purged, their segments cannot be compacted.
     pub fn purge_points_for_retention(&self, bytes: u64) -> BTreeMap<ShardId, EntryIndex> {
         let core = self.core();
         let mut logs = core.contents.segments.all();

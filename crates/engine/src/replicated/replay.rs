@@ -5,9 +5,9 @@
 //! index.
 //!
 //! ```text
-//!  Entry   is remembered; its effects wait ────┐
-//!  Entry   says which entries are committed ───┴─▶ their effects are applied to the index
-//!  State   dead entries: dropped; purged entries: no longer kept; committed entries: as above
+//!  Entry         is buffered, not yet applied ─┐
+//!  later Entry   advances the commit index ────┴─▶ committed entries are applied to the index
+//!  State         discards truncated and purged entries, and also sets the commit index
 //! ```
 //!
 //! Compaction removes segments that are no longer needed, so replay can encounter gaps. In that
@@ -16,7 +16,7 @@
 //! truncated entries 5 and 6 to be applied:
 //!
 //! ```text
-//!  4   5   6 │ removed: states, 5' 6' 7' │ 8'   State: 5 and 6 are dead, purged up to 7'   9'
+//!  4   5   6 │ removed: states, 5' 6' 7' │ 8'   State: 5 and 6 truncated, purged up to 7'   9'
 //! ```
 //!
 //! # Invariants

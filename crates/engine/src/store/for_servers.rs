@@ -310,8 +310,9 @@ impl KvStore {
         self.contents().segments.reserve.available_reserved_bytes(claim)
     }
 
-    /// Enlarges the disk reserve so that a removal that writes `bytes()` in one batch fits on a
-    /// full disk, as far as the free space allows. This replaces any earlier request.
+    /// Enlarges the disk reserve so that one large batch of removals fits on a full disk, as far as
+    /// the free space allows. The `bytes` callback returns the size of that batch. This replaces
+    /// any earlier request.
     ///
     /// No extra space is reserved, and `bytes` is not called, while the volume has more than 1 GiB
     /// to spare, or if the store [saves space](KvStore::set_aggressive_compaction). The caller
@@ -331,7 +332,7 @@ impl KvStore {
         }
         let may_be_oversized = reserve.allow_shrinking();
         if has_changed || may_be_oversized {
-            // If this fails, the reserve is completed before the log grows again.
+            // If this fails, the reserve is restored to its full size before the log grows again.
             let _ = segments.replenish_disk_reserve(0);
         }
     }

@@ -2,10 +2,10 @@
 //! directly.
 //!
 //! ```text
-//!  a whole store ─ corrupt ─▶ open    an error that names the file, or a store that reads right or in
-//!                      │              error: no wrong value, no key that seems to be absent
-//!                      ├───▶ verify   names the file, and a place at or before the corruption
-//!                      └───▶ salvage  has every key whose record is intact
+//!  corrupted store ─┬─▶ open      fails and names the file, or succeeds; each read then returns
+//!                   │             the correct value or an error, never a false "not found"
+//!                   ├─▶ verify    reports the file, and an offset at or before the corruption
+//!                   └─▶ salvage   recovers every key whose record is intact
 //! ```
 //!
 //! # Limitation

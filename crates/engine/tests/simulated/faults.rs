@@ -2,9 +2,11 @@
 //! accurately, and no data is lost or invented as a result.
 //!
 //! ```text
-//!  run 0:  all the calls, 1 … N
-//!  run k:  call k fails ─▶ the step it is in fails, or copes ─▶ the other steps go on, or the store is
-//!          fenced ─▶ what is read is right throughout ─▶ reopened, after a power cut too: as allowed
+//!  run 0:  no fault; records the disk calls 1 … N
+//!  run k:  disk call k fails ─▶ the current step returns an error or recovers
+//!                            ─▶ later steps succeed, or the store rejects all writes
+//!                            ─▶ reads stay correct throughout
+//!                            ─▶ after a restart or power failure, the contents match the model
 //! ```
 
 mod copies;

@@ -2,9 +2,9 @@
 //! open.
 //!
 //! ```text
-//!  fixtures/kvs1/<name>/logs/*.log      stores of KVS1, written by hand
+//!  fixtures/kvs1/<name>/logs/*.log      handwritten KVS1 stores
 //!  fixtures/versions/<n>/segments/*     a store whose manifest has version n
-//!  fixtures/versions/<n>/expected.txt   what it holds, by keyspace: tag, version, expiry, key, value
+//!  fixtures/versions/<n>/expected.txt   contents by keyspace: tag, version, expiry, key, value
 //! ```
 //!
 //! Fixtures with a checkpoint are the files left by a killed process, and the others are backups.

@@ -4,7 +4,7 @@
 //!  parent ── starts ──▶ child: threads write, compact, take checkpoints
 //!     ▲                   │
 //!     └── "thread counter" for each acknowledged write, through a pipe
-//!  parent ── kill -9 at a random time, opens the store, compares; and again on the same store
+//!  parent ── kill -9 at a random time ─▶ open the store ─▶ check its contents ─▶ repeat
 //! ```
 //!
 //! The child is this same test binary, configured through environment variables. The operating

@@ -131,10 +131,9 @@ impl User {
         self.examine(spec, arguments, selected)
     }
 
-    /// Returns whether this user may use the command in every way that was permitted to
-    /// `previous_user`, a previous version of the user. If the command runs a transaction or a
-    /// script, all rules are compared, because it can run any other command. Patterns are compared
-    /// as text.
+    /// Returns whether this user can still use the command in every way that `previous_user`, an
+    /// earlier version of the same user, could. For `EXEC` and scripts, which can run any other
+    /// command, the permissions for all commands are compared. Patterns are compared as text.
     pub fn covers_command_permissions(&self, previous_user: &User, spec: &CommandSpec) -> bool {
         let runs_others = spec.is_script() || spec.special == SpecialCommand::Exec;
         let is_kept = |old: &Selector| {

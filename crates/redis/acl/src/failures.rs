@@ -4,9 +4,9 @@
 //! password also pauses all logins from that address:
 //!
 //! ```text
-//!  login ─▶ waits while its address is paused ─▶ checked ─┬─ right: answered
-//!                                                         ├─ wrong, as lately: delay, answered
-//!                                                         └─ wrong and new: pause; delay, answered
+//!  login ─▶ wait for any pause to end ─▶ verify password ─┬─ correct: reply immediately
+//!                                                         ├─ repeated wrong guess: delay reply
+//!                                                         └─ new wrong guess: pause, delay reply
 //! ```
 //!
 //! # Invariants
@@ -30,11 +30,11 @@ const FREE_FAILURES: u32 = 3;
 /// Initial delay of the error reply to a failed login. It doubles with each further failure.
 const MIN_DELAY: Duration = Duration::from_millis(10);
 const MAX_DELAY: Duration = Duration::from_secs(1);
-/// How long logins from an address are suspended after that address tries a wrong password that it
-/// has not tried recently. Logins from all other throttled addresses are suspended for
-/// `PAUSE_OF_ALL`.
+/// How long logins from an address are suspended after a new wrong password, meaning one that the
+/// address has not tried recently. The same failure suspends logins from all other throttled
+/// addresses for `GLOBAL_PAUSE`.
 const PAUSE: Duration = Duration::from_millis(100);
-const PAUSE_OF_ALL: Duration = Duration::from_millis(10);
+const GLOBAL_PAUSE: Duration = Duration::from_millis(10);
 /// Time without a failed login after which an address's failures are forgotten.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 /// Maximum number of addresses whose failed logins are tracked.
@@ -148,7 +148,7 @@ impl Table {
         if !failures.guesses.contains(&guess) {
             failures.guesses.rotate_right(1);
             failures.guesses[0] = guess;
-            (failures.paused_until, self.paused_until) = (now + PAUSE, now + PAUSE_OF_ALL);
+            (failures.paused_until, self.paused_until) = (now + PAUSE, now + GLOBAL_PAUSE);
         }
         Some(MIN_DELAY.saturating_mul(1 << doublings.min(16)).min(MAX_DELAY))
     }

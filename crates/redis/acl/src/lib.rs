@@ -5,10 +5,10 @@
 //! reference to its user and detects changes with a single atomic read.
 //!
 //! ```text
-//!  AclStore ── users by name ──▶ Arc<User> ── root rules, further selectors, passwords
-//!     │ generation: grows with every change          ▲
+//!  AclStore ── users by name ──▶ Arc<User> ── root selector, other selectors, passwords
+//!     │ generation: incremented on each change       ▲
 //!     ▼                                              │ held by
-//!  one atomic read a request ◀───────────────── Login (a connection)
+//!  one atomic read per request ◀─────────────── Login (a connection)
 //! ```
 //!
 //! A `User` is immutable, so a check sees either all of a rule change or none of it. For example,

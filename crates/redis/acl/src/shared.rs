@@ -1,8 +1,8 @@
 //! Cluster-wide users.
 //!
 //! A cluster-wide user shadows the node's local user of the same name. The local user is kept so
-//! that it can be written to the node's files, and restored if the cluster stops defining that
-//! name.
+//! that it can be written to the node's files, and restored if the cluster stops defining a user
+//! with that name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,8 +47,8 @@ pub enum UserSaveScope {
 }
 
 impl UserSet {
-    /// Applies the cluster-wide users from the previous set, `previous_users`, on top of this set,
-    /// which has just been loaded from a file.
+    /// Copies the cluster-wide users from `previous_users` into this set, which has just been
+    /// loaded from a file. They override local users with the same names.
     pub(super) fn overlay_cluster_users(&mut self, previous_users: &UserSet) {
         for (name, UserDefinitions { shared, .. }) in &previous_users.shared {
             let own = self.put(name, shared.clone());

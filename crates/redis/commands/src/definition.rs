@@ -2,9 +2,9 @@
 //! need.
 //!
 //! ```text
-//!  Command::new("getdel", getdel)          its name, and the function below the list
+//!  Command::new("getdel", getdel)          the command's name and handler
 //!      .arity(2).flags("write fast")       checked before it runs, shown by COMMAND INFO
-//!      .key(1, "RW access delete")         where its keys are: for access lists, and to find the shard
+//!      .key(1, "RW access delete")         key positions, used for ACL checks and shard routing
 //!      .docs("Returns …", "6.2.0", "O(1)") shown by COMMAND DOCS
 //! ```
 //!

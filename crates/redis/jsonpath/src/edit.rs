@@ -1,7 +1,7 @@
 //! Modifies the values that a JSON path matches.
 //!
 //! ```text
-//!  select ─▶ the addresses of the matches ─▶ one walk through the document, children first
+//!  evaluate the path ─▶ record each match's address ─▶ edit the matches in one post-order walk
 //! ```
 //!
 //! Editing a value can only move or free its descendants, which the walk has already visited, so

@@ -60,8 +60,8 @@ impl JsonSize {
         Ok(size)
     }
 
-    /// Checks that inserting a value of this size at nesting depth `around` stays within the
-    /// nesting limit, and charges the value's memory to `budget`.
+    /// Checks that inserting this value would not exceed the nesting limit, and charges its memory
+    /// to `budget`. `around` is the number of arrays and objects that would enclose the value.
     pub(crate) fn charge_insertion(
         self,
         around: usize,

@@ -109,7 +109,8 @@ impl Data {
             trim_reserve: TrimReserve::default(),
             changes,
         };
-        // The store does not remember this reserve, so restore it before writes can take its space.
+        // Reserve the disk space for trimming large collections before any write can use that
+        // space. The store does not persist this reservation across restarts.
         trim_reserve::update(&data);
         data
     }
@@ -329,9 +330,9 @@ impl Data {
         outcomes.batch_error(batch.number).map_or(Ok(()), Err)
     }
 
-    /// Waits until `batch` has committed and its queue can accept the next one. Work that proposes
-    /// many batches calls this between them, so that it obeys backpressure and lets compaction
-    /// catch up on a full disk.
+    /// Waits until `batch` has committed and its queue can accept another batch. Bulk operations
+    /// call this after each batch, so that they obey backpressure and let compaction catch up on a
+    /// full disk.
     ///
     /// # Errors
     /// Returns the error of the batch if it did not commit.

@@ -1,8 +1,8 @@
 //! Maps the numbered databases of `SELECT` to the keyspaces that store their keys.
 //!
 //! ```text
-//!  database 0 ─▶ keyspace 0 `default`      SWAPDB exchanges two of these arrows, and the names of
-//!  database 1 ─▶ keyspace 1 `db1`          the keyspaces, by which the next start finds them
+//!  database 0 ─▶ keyspace 0 `default`      SWAPDB swaps two of these mappings. It also swaps the
+//!  database 1 ─▶ keyspace 1 `db1`          keyspace names, so that the swap survives a restart.
 //!  …
 //! ```
 //!

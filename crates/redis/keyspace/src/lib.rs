@@ -7,7 +7,7 @@
 //!
 //! ```text
 //!  command ─▶ Context ─▶ handles ─┬─ reads ──▶ uncommitted effects, then the store
-//!                                 └─ writes ─▶ write queue ─▶ log, with its `changes`
+//!                                 └─ writes ─▶ write queue ─▶ log and change stream
 //!  eviction, sweep ─ in the background ──────▶ write queue
 //! ```
 //!

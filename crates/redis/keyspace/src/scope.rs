@@ -2,11 +2,11 @@
 //! `KEYS`, `RANDOMKEY` and `FLUSHALL`. Most of these are also limited to the selected database.
 //!
 //! ```text
-//!  single server                     all keys
+//!  standalone server                 all keys
 //!  cluster                           keys of the shards that this node leads
 //!  cluster, READONLY MAXSTALENESS    keys of all shards that this node has a replica of
-//!  replicated server, READONLY       the same
-//!  asked by a node that forwards     keys of the shards that it names
+//!  replicated server, READONLY       keys of all shards that this node has a replica of
+//!  forwarded by another node         keys of the shards that the forwarding node specifies
 //! ```
 //!
 //! A client that queries every node therefore sees each key exactly once. The server's own reserved

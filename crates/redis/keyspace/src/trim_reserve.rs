@@ -33,9 +33,11 @@ use crate::batch_size::{MAX_BEFORE_LAST, MAX_CLUSTERED};
 
 /// Number of records from which the cost of a trim is estimated.
 const SAMPLES: u64 = 128;
-/// The estimate is renewed when the number of records has changed by this fraction of itself.
+/// The disk space needed for trimming is estimated again once the record count has changed by more
+/// than `1 / CHANGE_DIVISOR` of its previous value.
 const CHANGE_DIVISOR: u64 = 32;
-/// Number of records that is too small to affect the reserve.
+/// The record count must change by more than this number before writers recompute the disk space
+/// reserved for trimming.
 const NEGLIGIBLE_RECORDS: u64 = 64;
 /// Approximate size of a record's header and padding, in bytes.
 const HEADER_BYTES: u64 = 40;
@@ -78,8 +80,9 @@ pub(crate) fn update(data: &Data) {
         let current = estimate.filter(|(_, at)| *at == version && known == records);
         let bytes = current.map_or_else(|| largest_trim_bytes(elements), |(bytes, _)| bytes);
         *estimate = Some((bytes, version));
-        // More space than for the largest possible batch would be useless. A leader accepts a large
-        // entry only if the replicas have a quarter more space than it needs.
+        // Cap the reserve at the maximum batch size, because a trim is a single batch. In a
+        // cluster, add 25%, because a leader accepts a large log entry only if the replicas have
+        // that much extra space.
         match data.cluster {
             Some(_) => bytes.min(MAX_CLUSTERED) / 4 * 5,
             None => bytes.min(MAX_BEFORE_LAST),
@@ -87,7 +90,7 @@ pub(crate) fn update(data: &Data) {
     });
 }
 
-/// Estimates the most bytes that trimming any one collection can write.
+/// Estimates the worst-case number of bytes written by trimming a single collection.
 fn largest_trim_bytes(elements: &Keyspace) -> u64 {
     let records = elements.len();
     // Skip records that are unreadable or very long. The ordinary reserve covers the tombstones of
@@ -108,9 +111,10 @@ fn largest_trim_bytes(elements: &Keyspace) -> u64 {
 /// What one record reveals about the cost of trimming its collection.
 struct Sample {
     collection: CollectionId,
-    /// Whether the record shows that commands can remove a range of its collection.
+    /// Whether the record identifies its collection as a type that can be trimmed: a list, stream,
+    /// sorted set or JSON document.
     is_trimmable: bool,
-    /// The number of bytes that the most expensive trim writes for such a record.
+    /// The worst-case number of bytes that a trim writes for this record.
     bytes: u64,
 }
 
@@ -120,11 +124,13 @@ impl Sample {
         let is_in = |part| ElementRef { key, value }.belongs_to_part(part);
         let tombstone = HEADER_BYTES + key.len() as u64;
         let bytes = if is_in(Scores) {
-            // The more of these records a trim removes, the less it rewrites of the index by name,
-            // so the space for that index covers their tombstones as well.
+            // Reserve nothing for these records. The more of them a trim removes, the fewer members
+            // remain to be rewritten in the by-name index. The space reserved for that index
+            // therefore also covers their tombstones.
             0
         } else if is_in(Names) && tag == ValueTag::BLOCK {
-            // A trim that touches nearly every block removes at least an eighth of the members.
+            // Count only 7/8 of the block as rewritten, because a trim that touches nearly every
+            // block removes at least an eighth of the members.
             tombstone + value.len() as u64 * 7 / 8
         } else {
             tombstone

@@ -4,8 +4,8 @@ use mlua::{Lua, Table, Value};
 
 use crate::native::{self, Arguments, NativeError, ReturnValues};
 
-/// Adding this constant to a float rounds it to an integer and leaves that integer's low 32 bits in
-/// the low bits of the sum's representation.
+/// Converts a float to a 32-bit integer by addition. The sum of a float and this constant has no
+/// fractional bits, so the low 32 bits of its representation hold the rounded integer.
 const SHIFTER: f64 = 6_755_399_441_055_744.0;
 
 type Unary = fn(u32) -> u32;

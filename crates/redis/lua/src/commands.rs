@@ -2,8 +2,8 @@
 //! because most scripts spend most of their time in them.
 //!
 //! ```text
-//!  arguments on the stack of Lua ─▶ words ─▶ Host ─▶ reply ─▶ a value on the stack
-//!                                   └─── reused memory ───┘
+//!  arguments on the Lua stack ───▶ request ─▶ Host ─▶ reply ─▶ a value on the stack
+//!                                   └─── reused buffers ───┘
 //! ```
 //!
 //! # Invariants
@@ -159,8 +159,8 @@ unsafe fn call_host<R>(
     shared.with_host(|host| use_host(host, &words)).ok_or(NO_SCRIPT)
 }
 
-/// Copies the arguments of the running function into `words`. Fails if the strings among them total
-/// more than `most` bytes.
+/// Copies the arguments of the running function into `words`. `most` is the limit on the total
+/// length of the string arguments, in bytes. Exceeding it is an error.
 ///
 /// # Safety
 /// `state` must be running a C function, as for [`call_host`].

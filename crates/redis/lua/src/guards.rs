@@ -6,7 +6,7 @@
 //! arguments and charges for its work.
 //!
 //! ```text
-//!  script ─▶ guard ─▶ the function of Lua, in the same frame
+//!  script ─▶ guard ─▶ original Lua function (in the guard's call frame)
 //! ```
 //!
 //! The original function runs in the guard's call frame, so its errors still report the same
@@ -45,9 +45,10 @@ const COMPILE_COST_FACTOR: usize = 16;
 const MAX_RESULTS: i64 = 8000;
 /// Lists up to this length are sorted without charging each comparison to the script's work budget.
 const MAX_UNCHARGED_SORT_LEN: usize = 1000;
-/// Number of holes in a list that are always tolerated when `table.insert` or `table.remove` shifts
-/// the list's elements.
-const MOVED_GAPS: usize = 1 << 20;
+/// Number of elements that `table.insert` or `table.remove` may shift beyond the number that could
+/// fit in the interpreter's allocated memory. Only a list with many `nil` holes can exceed this
+/// allowance.
+const MAX_SHIFTED_HOLES: usize = 1 << 20;
 /// Size of one element of a Lua list, in bytes.
 const ELEMENT_SIZE: usize = 16;
 /// The lowest position that `table.insert` accepts.
@@ -134,7 +135,8 @@ pub(crate) unsafe fn raise_lua_error(state: *mut lua_State, why: &CStr) -> c_int
 /// # Safety
 /// The requirements of [`script_state_from_upvalue`] and [`raise_lua_error`] apply.
 pub(crate) unsafe fn charge_steps(state: *mut lua_State, upvalue: c_int, steps: usize) {
-    // SAFETY: the caller upholds the requirements of `shared` and `raise_lua_error`.
+    // SAFETY: the caller upholds the requirements of `script_state_from_upvalue` and
+    // `raise_lua_error`.
     unsafe {
         if script_state_from_upvalue(state, upvalue).charge_work(steps) {
             raise_lua_error(state, STOPPED);
@@ -142,8 +144,8 @@ pub(crate) unsafe fn charge_steps(state: *mut lua_State, upvalue: c_int, steps: 
     }
 }
 
-/// Charges the script for a function call that is made from C. The call counts as one Lua
-/// instruction, because both can read an entire string or table.
+/// Charges the script for a function call that is made from C. The charge equals that of one Lua
+/// instruction, because the worst case is the same: reading an entire string or table.
 ///
 /// # Safety
 /// Must be called from a guard, and the requirements of [`charge_steps`] apply.
@@ -433,7 +435,7 @@ unsafe fn count_moved(state: *mut lua_State, position: i64) {
         // Reject very sparse lists. A table with just the 31 keys 1, 2, 4, … has a length of a
         // billion, and shifting that many elements cannot be interrupted.
         if moved
-            > MOVED_GAPS
+            > MAX_SHIFTED_HOLES
                 + script_state_from_upvalue(state, SHARED).memory.used_bytes() / ELEMENT_SIZE
         {
             raise_lua_error(state, c"the list has too many gaps");

@@ -8,7 +8,7 @@
 //! ```text
 //!  Script, Library ─▶ Interpreter ─ redis.call ─▶ Host ─▶ reply as bytes
 //!                        │   ▲                                  │
-//!                        │   └──────── values of Lua ◀──────────┘
+//!                        │   └─────────── Lua values ◀──────────┘
 //!                        └─▶ Reply
 //! ```
 //!

@@ -1,9 +1,9 @@
 //! Enforces an interpreter's memory limit by checking each allocation before it is made.
 //!
 //! ```text
-//!  Lua:  string, table, stack … ─▶ allocate ─┐
-//!                                            ├─▶ within the limit?
-//!  Rust: reply, JSON, struct … ──▶ room ─────┘
+//!  Lua:  string, table, stack … ─▶ allocate ──┐
+//!                                             ├─▶ within the limit?
+//!  Rust: reply, JSON, struct … ─▶ buffer size ┘
 //! ```
 //!
 //! Uncollected garbage counts against the limit. Lua 5.1 is unaware of the limit and cannot collect

@@ -1,9 +1,9 @@
 //! Exposes Rust functions to scripts.
 //!
 //! ```text
-//!  script ─▶ raise_or_return (C) ─▶ function of mlua ─▶ Rust
+//!  script ─▶ raise_or_return (C) ─▶ mlua function ─▶ Rust
 //!                 ▲                       │
-//!                 └── kind, value ────────┘   a value is returned, an error is raised
+//!                 └── kind, value ────────┘   `kind` selects: return or raise the value
 //! ```
 //!
 //! The `redis` functions must raise tables as errors, which an mlua function cannot do. An mlua
@@ -53,8 +53,7 @@ impl From<mlua::Error> for NativeError {
 
 pub(crate) type NativeResult = Result<ReturnValues, NativeError>;
 
-/// The result code that tells `raise_or_return` to return a single value. The other result codes
-/// follow.
+/// The result code that tells `raise_or_return` to return a single value.
 const ONE: i32 = 0;
 const MANY: i32 = 1;
 const RAISE: i32 = 2;

@@ -7,7 +7,7 @@
 //!                    ▼
 //!               visible: KEYS ARGV redis string … ─ missing ─▶ "… nonexistent global variable 'x'"
 //!                                   │
-//!                                   ▼ each library is behind such an empty table, too
+//!                                   ▼ each library has its own empty proxy table
 //! ```
 //!
 //! Lua 5.1 has no read-only tables, so scripts see empty proxy tables whose metatables forward

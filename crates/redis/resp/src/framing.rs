@@ -4,7 +4,7 @@
 //!
 //! ```text
 //!  *2\r\n $1\r\na\r\n             an element is missing
-//!  *1\r\n $1\r\na\r\n :7\r\n      one is left over
+//!  *1\r\n $1\r\na\r\n :7\r\n      there is an extra element
 //! ```
 
 /// Returns whether `bytes` contains exactly one reply, optionally preceded by push messages.

@@ -25,8 +25,8 @@ struct Request {
 }
 
 impl RequestLookahead {
-    /// Parses up to `most` requests from the start of `bytes`. If one is invalid, an error is
-    /// returned, but the requests before it remain available.
+    /// Parses requests from the start of `bytes`. `most` is the maximum number to parse. An invalid
+    /// request causes an error, but the requests before it remain available.
     pub fn parse_requests(
         &mut self,
         decoder: &mut Decoder,

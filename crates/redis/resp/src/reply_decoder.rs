@@ -4,9 +4,9 @@
 //! added to the innermost frame, and the reply is returned once the stack is empty.
 //!
 //! ```text
-//!  *2\r\n            an array: its frame waits for two elements
-//!    $5\r\n hello\r\n     the first
-//!    :7\r\n               the second: the array is complete
+//!  *2\r\n                 array header: pushes a frame that expects two elements
+//!    $5\r\n hello\r\n     first element
+//!    :7\r\n               second element, which completes the array
 //! ```
 //!
 //! # Invariants

@@ -7,9 +7,9 @@
 //! ```text
 //!  *2\r\n $3\r\n GET\r\n $4\r\n name\r\n        an array of bulk strings
 //!  ▲       ▲     ▲
-//!  start   │     └ a word's bytes, used where they stand
-//!          └ its length
-//!  GET name\r\n                                 or a line of words
+//!  start   │     └ argument bytes, borrowed without copying
+//!          └ argument length
+//!  GET name\r\n                                 an inline request
 //! ```
 //!
 //! # Invariants

@@ -107,8 +107,8 @@ pub enum BitfieldAccess {
     ReadOnly,
 }
 
-/// Parses the `BITFIELD` arguments that follow the key. Each offset must fall within the first
-/// `longest` bytes.
+/// Parses the `BITFIELD` arguments that follow the key. `longest` is the maximum length of a string
+/// in bytes, and offsets beyond it are rejected.
 ///
 /// # Errors
 /// Fails on the first invalid argument. If all are valid, fails if a subcommand writes and `access`

@@ -179,8 +179,7 @@ impl BitOperation {
     }
 
     /// Removes repeated operands that cannot affect the result, keeping at most two copies of each.
-    /// A request that names the same long string a million times then takes no longer than one that
-    /// names it a few times.
+    /// This prevents a client from multiplying the work by repeating the key of a long string.
     pub fn deduplicate_operands(self, operands: &[usize]) -> Vec<usize> {
         let mut counts = HashMap::new();
         let mut seen = HashMap::new();

@@ -7,9 +7,9 @@
 //! element rewrites its whole block.
 //!
 //! ```text
-//!  elements   a b c d e f   G            h i j k     G is long
-//!  records    ""    d       G            h           by key
-//!             a b c │ d e f │ value of G │ h i j k
+//!  elements   a b c d e f   G            h i j k     G is too long to share a block
+//!  records    ""    d       G            h           the key of each record
+//!             a b c │ d e f │ value of G │ h i j k   its contents
 //! ```
 //!
 //! In this example, a lookup of `e` finds the last record whose key is not greater than `e`, which

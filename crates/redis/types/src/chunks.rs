@@ -7,7 +7,7 @@
 //!
 //! ```text
 //!  string   0 … 16383 │ 16384 … │ 16896 … │ zeros │ 20480 … end
-//!  chunks   0         │ 16384   │ 16896   │       │ 20480         identified by their first byte
+//!  chunks   0         │ 16384   │ 16896   │       │ 20480         keyed by starting offset
 //!           an extent   units, after a small write
 //! ```
 //!

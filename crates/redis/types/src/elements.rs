@@ -93,7 +93,7 @@ pub enum CollectionPart {
 }
 
 /// The inclusive range of `CollectionPart`s, from `main` to `last`, that holds a collection's
-/// primary data. Each element appears in this range exactly once.
+/// elements, excluding its secondary indexes. Each element appears in this range exactly once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PrimaryPartRange {
     pub main: CollectionPart,

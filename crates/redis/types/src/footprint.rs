@@ -58,8 +58,9 @@ impl<'a> MeasuredValue<'a> {
     }
 }
 
-/// Returns the maximum length at which the accounted size of a value with this tag depends on its
-/// contents. The accounted size of a longer value is computed from its length alone.
+/// Returns a length threshold, in bytes, for values with this tag. Up to the threshold, a value's
+/// contents must be inspected to compute how much it counts towards `maxmemory`. Above it, the
+/// value's length is enough.
 pub fn max_inspected_length(tag: ValueTag) -> usize {
     if [ValueTag::PLAIN, ValueTag::ELEMENT, ValueType::Stream.tag()].contains(&tag) {
         LONGEST_INTEGER

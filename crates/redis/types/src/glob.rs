@@ -1,9 +1,9 @@
 //! Glob pattern matching for `KEYS`, `SCAN … MATCH`, `PSUBSCRIBE` and ACL rules.
 //!
 //! ```text
-//!  *       any bytes, also none        [abc]   one of these bytes
-//!  ?       any one byte                [a-z]   one byte of the range, ends in any order
-//!  \x      the byte x itself           [^a-z]  one byte that is none of these
+//!  *       zero or more bytes          [abc]   one of these bytes
+//!  ?       any one byte                [a-z]   one byte in the range ([z-a] is the same)
+//!  \x      the byte x itself           [^a-z]  one byte outside the range
 //! ```
 //!
 //! The edge cases follow Redis's `stringmatchlen`:
@@ -21,7 +21,7 @@
 //! stars into fixed-length segments:
 //!
 //! ```text
-//!  user:*-[0-9]?:*.log      "user:" opens the text │ -[0-9]?: is searched │ ".log" ends it
+//!  user:*-[0-9]?:*.log      prefix "user:" │ inner segment "-[0-9]?:" │ suffix ".log"
 //! ```
 //!
 //! Each inner segment is matched at the earliest possible position. Literal segments are found in
@@ -50,7 +50,7 @@ const SHORT: usize = 32;
 const MAX_SEARCHED_SETS: usize = 256;
 /// The fixed cost of one match in [steps](Pattern::estimated_match_cost), in addition to the cost
 /// per input byte.
-const STEPS_OF_CALL: usize = 64;
+const STEPS_PER_CALL: usize = 64;
 /// Number of [steps](Pattern::estimated_match_cost) that take about a millisecond.
 pub const STEPS_PER_MILLISECOND: usize = 1 << 20;
 
@@ -167,7 +167,8 @@ struct Part {
 }
 
 impl Part {
-    /// Compiles the inner segment at index `number` of its pattern.
+    /// Compiles a segment that lies between two `*` wildcards. `number` is the segment's index in
+    /// the pattern.
     fn new(segment: Segment, number: usize) -> Part {
         let (skipped, core) = segment.trim();
         let search = match core.len() {
@@ -215,7 +216,7 @@ impl Pattern {
     /// Estimates the worst-case cost of matching `length` bytes of text. One step takes about a
     /// nanosecond.
     pub fn estimated_match_cost(&self, length: usize) -> usize {
-        STEPS_OF_CALL + 2 * self.text.len().min(length) + length * self.steps_of_byte
+        STEPS_PER_CALL + 2 * self.text.len().min(length) + length * self.steps_of_byte
     }
 
     /// Returns whether matching a string takes much longer than copying it.

@@ -82,8 +82,8 @@ pub fn longest_common_subsequence<E>(
     Ok(sequence)
 }
 
-/// Returns the runs of the longest common subsequence that are at least `shortest` bytes long. The
-/// inputs must have passed [`check_table_size`].
+/// Returns the contiguous runs of the longest common subsequence. `shortest` is the minimum length
+/// of a returned run, in bytes. The inputs must have passed [`check_table_size`].
 ///
 /// # Errors
 /// Returns the error from `proceed` if it cancels the computation.

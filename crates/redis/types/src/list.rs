@@ -237,7 +237,8 @@ impl List {
         COUNT_LENGTH + self.packed.len()
     }
 
-    /// Pushes the items onto `end` one by one, so that the last item ends up outermost.
+    /// Pushes the items one by one onto the given end of the list. As with `LPUSH`, items pushed on
+    /// the left end up in reverse order.
     pub fn push<'i>(
         &mut self,
         end: ListEnd,

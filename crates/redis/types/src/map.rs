@@ -1,5 +1,4 @@
-//! The operations that a collection's single-record format offers to the map through which commands
-//! access it.
+//! Lookups and updates by element name, for collections that are stored in a single record.
 //!
 //! Most commands name one or two elements of a value that is a few hundred bytes long. Decoding all
 //! elements and encoding them again would cost several times as much as the change itself, so the
@@ -51,8 +50,9 @@ pub trait NamedCollection: PackedCollection {
         value: Option<Self::Value<'_>>,
     ) -> Option<bool>;
 
-    /// Calls `visit` with the name and [encoded value](Self::encode_value) of the elements at the
-    /// ascending `ranks`, which number the unexpired elements in the order that Redis returns them.
+    /// Calls `visit` with the name and [encoded value](Self::encode_value) of selected elements.
+    /// `ranks` yields their indexes in ascending order. The indexes count only unexpired elements,
+    /// in the order in which Redis returns them.
     fn packed_for_each(
         packed: &[u8],
         now: UnixMillis,

@@ -1,8 +1,8 @@
 //! Resolves the byte offsets of `GETRANGE` and `SETRANGE`.
 //!
 //! ```text
-//!   h   e   l   l   o          GETRANGE 1 3  ▶ ell      both ends belong to the range;
-//!   0   1   2   3   4          GETRANGE -2 9 ▶ lo       one past an end counts as that end
+//!   h   e   l   l   o          GETRANGE 1 3  ▶ ell      both bounds are inclusive
+//!   0   1   2   3   4          GETRANGE -2 9 ▶ lo       out-of-range bounds are clamped
 //!  -5  -4  -3  -2  -1
 //! ```
 

@@ -4,8 +4,8 @@
 //! ```text
 //!  bytes   │ the packed collection      │ strings that the command adds …
 //!              ▲ name  ▲ value              ▲ name
-//!  rows    [ name, content ][ name, content ] …      a removed row stays, and is marked
-//!  index   hash of a name ─▶ number of a row         built by the second search of a long table
+//!  rows    [ name, content ][ name, content ] …      removed rows are only marked as deleted
+//!  index   hash of a name ─▶ row number              built on the second lookup in a large table
 //! ```
 //!
 //! Rows point into one shared buffer, so decoding a collection needs no allocation per element. The
@@ -94,7 +94,8 @@ impl<T: Copy> InsertionOrderedMap<T> {
         if self.bytes.capacity() == 0 {
             self.bytes = Vec::with_capacity(length + SPARE_BUFFER_BYTES);
         } else if self.bytes.capacity() - self.bytes.len() < length {
-            // Doubling after a very long value would count twice its size against the memory limit.
+            // Grow the buffer explicitly instead of letting `Vec` double it. Otherwise, a very long
+            // value would count twice against the memory limit.
             self.bytes.reserve_exact(length + SPARE_BUFFER_BYTES + self.bytes.len() / 4);
         }
         TextSpan { start: self.add_text(first).start, end: self.add_text(second).end }

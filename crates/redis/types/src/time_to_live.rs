@@ -5,9 +5,9 @@
 //! wall-clock time. If a computed deadline is already in the past, the caller deletes the key.
 //!
 //! ```text
-//!            seconds   milliseconds
-//!  from now  EX        PX               now + amount
-//!  at        EXAT      PXAT             amount, a time of day, + deviation of the expiry clock from it
+//!            seconds   milliseconds     deadline
+//!  relative  EX        PX               now + amount
+//!  absolute  EXAT      PXAT             amount + (expiry clock - wall clock)
 //! ```
 
 /// The unit of an expiry time.

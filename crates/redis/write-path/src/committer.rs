@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  queue: a b c ─▶ take all ─▶ sync ─▶ apply a, b, c ─▶ committed ─▶ wake the waiting workers
-//!  queue: d e        gathers during the sync: the next sync commits both
+//!  queue: d e        arrive during the sync and are committed together by the next one
 //! ```
 //!
 //! The committer runs on its own thread, so that workers do not wait for the disk. However, the
@@ -222,7 +222,8 @@ impl SyncQueue {
         self.changed.notify_one();
     }
 
-    /// Waits up to `longest` for a batch to arrive, then waits briefly for more to share its sync.
+    /// Waits for a batch to arrive, with `longest` as the timeout. Then waits briefly for more
+    /// batches, so that one sync covers them all.
     fn wait(&self, longest: Duration) {
         let mut entries = self.entries.lock();
         let is_disturbed =

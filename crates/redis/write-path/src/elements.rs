@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!  committed     a b c   e f      in the store
-//!  uncommitted     b̶   d   f'     in the batches; the newest change of each key counts
+//!  uncommitted     b̶   d   f'     in the batches; the newest change to each key wins
 //!  a command     a   c d e f'
 //! ```
 //!

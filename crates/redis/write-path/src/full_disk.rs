@@ -44,8 +44,9 @@ pub(crate) struct DiskState {
 }
 
 impl DiskState {
-    /// Returns `false` if `batch` is at least half as large as one whose wait has recently timed
-    /// out. A client that keeps retrying could otherwise block all other writes.
+    /// Returns whether `batch` may wait for compaction to free disk space. If another batch
+    /// recently timed out while waiting, only batches of less than half its size may wait.
+    /// Otherwise, a client that keeps retrying a large write could block all other writes.
     pub(super) fn may_wait_for_compaction(&self, batch: &WriteBatch) -> bool {
         self.last_timeout.is_none_or(|(bytes, at)| {
             batch.bytes() < bytes / 2 || clock::monotonic_now() >= at + MAX_COMPACTION_WAIT
@@ -90,9 +91,9 @@ impl QueueState {
         }
     }
 
-    /// Removes the change stream records from the first deferred batch, so that it can use the
-    /// reserve. Returns `None` if that would not help, or if a later batch already continues the
-    /// stream and would therefore hide the gap from consumers.
+    /// Removes the change stream records from the first deferred batch, so that the batch may use
+    /// the reserved disk space. Returns `None` if that would not help. Also returns `None` if a
+    /// later batch has change stream records, because those would hide the gap from consumers.
     fn drop_deferred_change_records(&mut self) -> Option<()> {
         let mut deferred = self.in_flight.iter_mut().filter(|batch| batch.is_deferred);
         let first = deferred.next()?;
@@ -128,8 +129,9 @@ impl QueueState {
         Ok(())
     }
 
-    /// Returns how full the log's disk is. If writes have waited too long for compaction, it may be
-    /// unable to free anything, and the remaining reserved space is kept for removals.
+    /// Returns how full the log's disk is. Reports `Exhausted` once writes have waited too long for
+    /// compaction. Compaction may be unable to free anything in that case, so the remaining
+    /// reserved space is kept for removals.
     fn check_disk(&mut self) -> DiskFullness {
         let fullness = self.log.fullness();
         if fullness != DiskFullness::Backlogged {
@@ -193,8 +195,8 @@ mod tests {
         BatchAnnotation, BatchNumber, ChangeRecorder, Log, QueueId, TermReadiness, WriteQueue,
     };
 
-    /// A log that defers batches once it has accepted as many as it has room for. It never has
-    /// room for change stream records.
+    /// A test log that accepts a limited number of batches and defers the rest. It never has room
+    /// for a batch with change stream records.
     #[derive(Default)]
     struct SmallLog {
         capacity: Mutex<usize>,

@@ -9,7 +9,7 @@
 //! ```text
 //!  worker ─ command ─▶ evaluate against ┌ the open batch     newest first
 //!                                       │ batches in flight
-//!                                       └ the store          what is applied
+//!                                       └ the store          applied writes
 //!              │ effects, never commands
 //!              ▼
 //!         open batch ── flush ──▶ Log::propose ──▶ in flight ──▶ committed: replies are sent
@@ -198,7 +198,8 @@ pub enum TermReadiness {
 struct OpenBatch {
     number: BatchNumber,
     batch: WriteBatch,
-    /// Number of operations before the last savepoint, which must not be replaced in place.
+    /// Number of operations that precede the last savepoint. These operations must not be replaced
+    /// in place.
     fixed: usize,
     /// Number of operations staged before the current request. If the request replaces one of them,
     /// the original is saved for rollback.
@@ -223,7 +224,8 @@ struct InFlight {
     /// Whether the batch has yet to be accepted by the log. If so, all later batches are deferred
     /// too.
     is_deferred: bool,
-    /// The claim that the batch would have without its change stream records, if it has any.
+    /// The access to reserved disk space that the batch would get if its change stream records were
+    /// removed. `None` if it has no such records.
     claim_without_records: Option<aryavarth::SpaceClaim>,
 }
 

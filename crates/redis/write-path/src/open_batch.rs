@@ -26,8 +26,8 @@ const MAX_DESCRIBED: usize = 256 << 20;
 pub struct Savepoint {
     /// Number of operations in the batch when the savepoint was taken.
     pub operations: usize,
-    /// Number of operations at the start of the batch that later writes could not replace, as it
-    /// was before this savepoint was taken.
+    /// The previous value of the open batch's `fixed` field, which counts the leading operations
+    /// that must not be replaced in place.
     fixed: usize,
     notes: usize,
     described: usize,

@@ -54,8 +54,8 @@ impl QueueState {
                 && self.bytes_in_flight >= MAX_IN_FLIGHT.min(memory_allowance() as u64))
     }
 
-    /// Proposes the open batch unless it is worth waiting for more writes. A deferred batch is
-    /// proposed when the next batch completes, or at the deadline returned by
+    /// Proposes the open batch unless it is worth waiting for more writes. A batch that is held
+    /// back is proposed when the next batch completes, or at the deadline returned by
     /// [`WriteQueue::on_batches_completed`](super::WriteQueue::on_batches_completed).
     pub fn flush(&mut self) {
         if !self.open.batch.is_empty() && self.is_due() {

@@ -7,7 +7,7 @@
 //!                         └ …
 //!
 //!  replies of a connection:    a: queue 0, batch 7 │ b: queue 1, batch 3 │ c: queue 0, batch 8
-//!                              each waits for its own batch, and for the replies before it
+//!                              each reply waits for its own batch and for all earlier replies
 //! ```
 //!
 //! A standalone server has one queue. In a cluster, separate queues mean that shards do not wait

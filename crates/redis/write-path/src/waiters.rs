@@ -4,8 +4,8 @@
 //! writing command has finished:
 //!
 //! ```text
-//!  BLPOP a b ─▶ joins the lines of `a` and `b`
-//!  RPUSH b x ─▶ `b` is in `written` ─ the command has ended ─▶ the line of `b` is served
+//!  BLPOP a b ─▶ joins the wait lists of `a` and `b`
+//!  RPUSH b x ─▶ marks `b` as written ─ RPUSH finishes ─▶ the wait list of `b` is served
 //! ```
 //!
 //! Each write queue has its own waiters, protected by its lock, so a command that finds no data and
@@ -15,7 +15,7 @@
 //! reruns only the commands that it can satisfy:
 //!
 //! ```text
-//!  line of `s`:   Entries       XREAD 1, XREAD 5
+//!  wait list:     Entries       XREAD 1, XREAD 5
 //!                 Group("g")    XREADGROUP 2, 3, 4     if 2 finds nothing, 3 and 4 do not run
 //! ```
 

@@ -366,8 +366,8 @@ impl Documents<'_, '_> {
     }
 }
 
-/// Calls `answer` with the slots of the given shards. Fails unless this node is the leader of all
-/// those shards before the call and still is afterwards.
+/// Calls `answer` with the slots of the given shards. This node must lead all of those shards both
+/// before and after the call. Otherwise, an error is returned.
 pub fn run_as_shard_leader(
     data: &Data,
     shards: Args<'_>,

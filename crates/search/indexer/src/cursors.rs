@@ -17,8 +17,8 @@ use aryavarth_query::{CursorOptions, MAX_CURSORS, Row, SearchResults, write_rows
 use aryavarth_resp::Reply;
 use parking_lot::Mutex;
 
-/// All cursors together may use as much memory as the client memory limit divided by this value.
-/// The memory that cursors use is not itself counted against the client memory limit.
+/// The memory limit for all cursors combined is `1 / MEMORY_DIVISOR` of the client memory limit. It
+/// is a separate budget, so cursors do not count as client memory.
 const MEMORY_DIVISOR: usize = 2;
 /// How long an idle cursor is kept if its index does not exist. This grace period is needed because
 /// the transaction that creates the index may not have committed yet.
@@ -161,8 +161,9 @@ impl Cursors {
 /// Chooses the cursors to evict so that `new` fits within `limit` bytes, or returns `None` if it
 /// cannot fit.
 ///
-/// The least recently used cursors are evicted first. A cursor is eligible only if its owner holds
-/// more memory than the owner of `new` would hold once `new` is added.
+/// The least recently used cursors are evicted first. For fairness, cursors are taken only from
+/// users who use more cursor memory than the requesting user. The requesting user's total includes
+/// the new cursor.
 fn displaced_by(
     open: &BTreeMap<CursorName, Open>,
     new: &Open,

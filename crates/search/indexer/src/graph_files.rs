@@ -1,7 +1,7 @@
 //! Saves the vector graphs of indexes, so that they need not be rebuilt after a restart.
 //!
 //! ```text
-//!  search-graphs/HASH    of the name of the index
+//!  search-graphs/HASH    HASH is the hash of the index name
 //!                        for each field:  length u32 │ name │ length u32 │ edges
 //! ```
 //!

@@ -11,8 +11,8 @@ use aryavarth_base::heap::HeapMeter;
 use aryavarth_query::{SearchBudget, SearchError};
 use parking_lot::{Mutex, MutexGuard};
 
-/// The memory limit for indexing one key is `search-max-memory` divided by this value.
-const SHARE: usize = 4;
+/// Indexing one key may use up to `1 / KEY_MEMORY_DIVISOR` of `search-max-memory`.
+const KEY_MEMORY_DIVISOR: usize = 4;
 /// Lower bound on the memory that indexing one key may use, in bytes. Because of this bound, a very
 /// low `search-max-memory` makes the whole index fail, rather than individual keys.
 const MIN_KEY_LIMIT: usize = 4 << 20;
@@ -45,7 +45,7 @@ impl<'l> KeyMemoryMeter<'l> {
 
     /// Returns the per-key memory limit in bytes, given the limit for all indexes.
     pub fn per_key_limit(total_limit: usize) -> usize {
-        MIN_KEY_LIMIT.max(total_limit / SHARE)
+        MIN_KEY_LIMIT.max(total_limit / KEY_MEMORY_DIVISOR)
     }
 
     /// Returns a callback that takes the size of the next part of a document and returns whether

@@ -9,7 +9,7 @@
 //! ```text
 //!  any write ─▶ the store applies it ─▶ pending keys ─▶ read from a snapshot ─▶ index
 //!                 a scan of all keys ──┘                  ▲              ▲
-//!                                           a background thread      each search, first
+//!                                           a background thread      a search, before it runs
 //! ```
 //!
 //! After a restart, an index resumes from a checkpoint and reads only the keys that have changed

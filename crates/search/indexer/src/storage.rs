@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!  search/NAME.*                segments
-//!  search-graphs/HASH           edges of graphs
-//!  segments/search-checkpoint   which segments each index has, and for which position of the store
+//!  search-graphs/HASH           the edges of an index's vector graphs
+//!  segments/search-checkpoint   each index's segments, and the log position to replay from
 //! ```
 
 use std::sync::Arc;

@@ -83,7 +83,7 @@ impl IndexResourceUsage {
         self.files.store(index.map_or(0, Index::file_bytes), Relaxed);
     }
 
-    /// Returns one index's share if `bytes` is split equally among all indexes.
+    /// Returns `bytes` divided by the number of indexes.
     pub fn per_index_share(&self, bytes: usize) -> usize {
         bytes / self.totals.indexes.load(Relaxed)
     }

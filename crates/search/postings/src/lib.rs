@@ -9,7 +9,7 @@
 //! ```text
 //!  document ─▶ Buffer, in memory ─ merge ─▶ Segment ─┬─ merge ─▶ a larger Segment
 //!                                           Segment ─┘
-//!  a Layer reads either one:    term ─▶ documents and positions      column, document ─▶ value
+//!  lookups through a Layer:     term ─▶ documents and positions      column, document ─▶ value
 //! ```
 //!
 //! Segments use tantivy's formats for the term dictionary, postings and positions. This crate

@@ -30,7 +30,7 @@ pub struct SegmentMerger<'m> {
     /// The layers to merge, whose document numbers must be contiguous.
     pub layers: &'m [Layer<'m>],
     pub is_current: &'m dyn Fn(u32) -> bool,
-    /// Maps a [link](crate::Buffer::add_term_alias) to the term that it refers to.
+    /// Maps an [alias term](crate::Buffer::add_term_alias) to the term that it refers to.
     pub target_of: fn(&[u8]) -> Vec<u8>,
     pub is_cancelled: &'m dyn Fn() -> bool,
 }
@@ -169,8 +169,8 @@ impl Writer<'_> {
         output.close()
     }
 
-    /// Returns whether any live document contains `term`. If the term is only a link to another
-    /// term, that other term is checked instead.
+    /// Returns whether any live document contains `term`. If the term is an alias of another term,
+    /// that other term is checked instead.
     fn is_needed(&self, layer: Layer<'_>, term: &[u8], postings: &Postings<'_>) -> Result<bool> {
         let dropped = self.numbers.len() - self.documents as usize;
         if dropped == 0 || postings.document_count() > dropped {

@@ -16,8 +16,8 @@ use crate::segment::Segment;
 pub struct Postings<'l> {
     source: Source<'l>,
     base: u32,
-    /// Two document numbers between which (exclusively) no document contains the term. For a rare
-    /// term, this avoids reopening the posting list for every batch of documents.
+    /// The exclusive bounds of a range of documents that are known not to contain the term. For a
+    /// rare term, this avoids reopening the posting list for every batch of documents.
     gap: Cell<(u32, u32)>,
     /// The block of the posting list at which to resume reading term positions for the next batch
     /// of documents. It is stored as the block's lowest possible document number and the number of

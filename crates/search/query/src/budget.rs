@@ -50,8 +50,8 @@ pub trait SearchHost: SearchBudget {
     fn check(&self) -> Result<()>;
 }
 
-/// Performs a stable sort that is aborted if the budget in `memory` runs out. `weight` is the
-/// average number of work units per comparison.
+/// Performs a stable sort, and charges the work to the search budget, `memory`. Fails if that
+/// budget runs out. `weight` is the average number of work units per comparison.
 pub fn sort_within_budget<T>(
     items: &mut [T],
     weight: usize,

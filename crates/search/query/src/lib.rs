@@ -9,7 +9,7 @@
 //! ```text
 //!  FT.CREATE ─▶ Schema ─▶ Document ◀─ KeyContent
 //!  FT.SEARCH ─▶ ParsedSearch ─▶ Query ─▶ (an index) ─▶ rows ─▶ reply
-//!  FT.AGGREGATE ─▶ the same, and then a pipeline of steps
+//!  FT.AGGREGATE ─▶ ParsedSearch ─▶ Query ─▶ (an index) ─▶ rows ─▶ pipeline ─▶ reply
 //! ```
 //!
 //! This crate uses no threads, files or clocks. Its caller supplies the content of keys and

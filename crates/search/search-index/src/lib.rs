@@ -7,8 +7,8 @@
 //!
 //! ```text
 //!  Document ─▶ terms and columns ─▶ buffer ─▶ segments in files       (the crate `postings`)
-//!           └▶ codes of vectors ─▶ graphs in memory                   (the crate `vectors`)
-//!  ParsedSearch ─▶ matches ─▶ nearest ─▶ ranked ─▶ rows
+//!           └▶ quantized vectors ─▶ graphs in memory                  (the crate `vectors`)
+//!  ParsedSearch ─▶ find matches ─▶ select nearest neighbors ─▶ rank ─▶ build rows
 //! ```
 //!
 //! The original field values and exact vectors remain in the key-value store. This crate uses no

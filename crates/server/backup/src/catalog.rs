@@ -76,8 +76,9 @@ impl Catalog {
         if lacks(BackupSlotRange::ALL, &chosen) { Err(Error::NoFull) } else { Ok(chosen) }
     }
 
-    /// Returns the log parts that contain all changes of `shard` from the position `after` up to
-    /// `time`. The result is never empty. Fails if the log has a gap or ends too early.
+    /// Returns the log parts that contain a range of the shard's changes. The range starts at the
+    /// stream position given by `after` and ends at the timestamp `time`. The result is never
+    /// empty. Fails if the log has a gap or ends too early.
     pub(crate) fn contiguous_log_parts(
         &self,
         shard: u16,

@@ -126,8 +126,8 @@ fn write(archive: &Archive, shard: &dyn BackupSource, began: u64) -> Result<Full
     pieces.complete(copied)
 }
 
-/// Removes a shard's old backup objects, keeping those that are needed to restore to any point from
-/// the timestamp `oldest` onwards.
+/// Removes the backup objects that a shard no longer needs. `oldest` is the earliest timestamp that
+/// must remain restorable.
 fn remove_old(archive: &Archive, catalog: &Catalog, shard: u16, oldest: u64) -> Result<()> {
     let remove_pieces = |attempt| archive.remove_backup_parts(catalog, attempt);
     catalog

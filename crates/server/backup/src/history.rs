@@ -73,12 +73,12 @@ impl Archive {
         }
     }
 
-    /// Checks that no other process has written the shard's log with generation `first.generation`
-    /// or higher.
+    /// Checks that no other process has taken over the shard's backup log. `first` identifies this
+    /// process. Another writer conflicts with it if that writer's generation is equal or higher.
     ///
     /// # Errors
-    /// Returns [`Error::Diverged`] if another process has, which means that this store was rolled
-    /// back or that a copy of it is running.
+    /// Returns [`Error::Diverged`] on a conflict, which means that this store was rolled back or
+    /// that a copy of it is running.
     pub fn check_no_competing_writer(&self, shard: u16, first: LogWriterId) -> Result<()> {
         let bytes = match self.get(&writer_name(shard)) {
             Err(Error::Missing(_)) => return Ok(()),

@@ -6,8 +6,8 @@
 //! The *log* is a continuous copy of the shard's change stream, and consists of *parts*.
 //!
 //! ```text
-//!  BackupSource ┬ changes ─▶ LogShipper ─▶ parts ────────┐
-//!               └ keys ────▶ upkeep ─▶ pieces, manifest ─┴─▶ Catalog ─▶ RestorePlan ─▶ replay
+//!  BackupSource ┬ changes ─▶ LogShipper ─▶ log parts ────────┐
+//!               └ keys ─▶ maintain_backups ─▶ full backups ──┴─▶ Catalog ─▶ RestorePlan ─▶ replay
 //! ```
 //!
 //! A restore loads the newest full backups taken before the target time, and then replays the logs

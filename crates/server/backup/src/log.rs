@@ -22,7 +22,7 @@ pub trait BackupSource {
     fn number(&self) -> u16;
     /// Waits until all changes made so far are readable, and returns a watermark that covers them.
     fn mark(&self) -> Result<Watermark>;
-    /// Reads the next group of durable changes that follow position `after`.
+    /// Reads the next group of durable changes that follow the given stream position.
     fn read(&self, after: ChangeStreamPosition) -> Result<StreamReadOutcome>;
     /// Returns an encoded command that replaces all function libraries with the ones currently
     /// loaded.

@@ -2,12 +2,12 @@
 //! in milliseconds.
 //!
 //! ```text
-//!  shard-1/writer                                             the process that writes the log
-//!  shard-1/functions/TIME                                     all libraries of functions from then on
-//!  shard-1/log/AFTER_LAST_UNTIL_SLOTS                         a part of the log
-//!  shard-1/piece/BEGAN-RANDOM_NUMBER                          a piece of a full backup
-//!  shard-1/full/BEGAN-RANDOM_TIME_POSITION_SLOTS_PIECES       its manifest
-//!  shard-1/seal/TIME_FULLS                                    the end of a one-off backup
+//!  shard-1/writer                                        ID of the process that writes the log
+//!  shard-1/functions/TIME                                all function libraries as of TIME
+//!  shard-1/log/AFTER_LAST_UNTIL_SLOTS                    a part of the log
+//!  shard-1/piece/BEGAN-RANDOM_NUMBER                     a piece of a full backup
+//!  shard-1/full/BEGAN-RANDOM_TIME_POSITION_SLOTS_PIECES  the manifest of a full backup
+//!  shard-1/seal/TIME_FULLS                               marks a one-off backup as complete
 //! ```
 
 use std::fmt;

@@ -156,9 +156,9 @@ impl RestorePlan {
         let starts: Vec<u64> = catalog.fulls.iter().map(|full| full.time).collect();
         let mut windows: Vec<RangeInclusive<u64>> = Vec::new();
         for (index, &start) in starts.iter().enumerate().filter(|(_, it)| is_reached(**it)) {
-            // All target times before the next full backup are restored from the same full backups,
-            // so only the logs determine how far this restorable time range extends. Find its end
-            // by binary search.
+            // Find the end of this restorable time range by binary search. Until the next full
+            // backup, every restore starts from the same full backups, so the range extends as far
+            // as their logs do.
             let mut beyond = starts.get(index + 1).copied().unwrap_or(end + 1).max(start + 1);
             let mut last = if is_reached(beyond - 1) { beyond - 1 } else { start };
             while last + 1 < beyond {

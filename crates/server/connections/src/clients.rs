@@ -76,8 +76,8 @@ impl ConnectionOrigin {
         }
     }
 
-    /// Returns whether a setting such as `enable-debug-command`, when set to `setting`, grants
-    /// access to this client.
+    /// Returns whether this client may use a restricted feature. `setting` is the value of the
+    /// option that controls the feature, such as `enable-debug-command`.
     pub fn is_allowed_by(&self, setting: EnabledFor) -> bool {
         setting == EnabledFor::All || setting == EnabledFor::Local && self.is_local()
     }
@@ -167,7 +167,8 @@ pub struct Client {
     pub(crate) is_monitor: AtomicBool,
     /// Whether the client has sent `SYNC` or `PSYNC`.
     is_replica: AtomicBool,
-    /// One more than the index of the client's most recent command, or 0 if it has not sent any.
+    /// Identifies the client's most recent command, stored as the command's index plus one. Zero
+    /// means that the client has not sent a command yet.
     last_command: AtomicUsize,
     pub(crate) protocol: AtomicU64,
     /// The number of the selected database.

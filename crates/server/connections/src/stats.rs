@@ -140,7 +140,7 @@ fn add_unshared(number: &AtomicU64, more: u64) {
 }
 
 impl WorkerStats {
-    /// Creates empty statistics for `commands` distinct commands.
+    /// Creates empty statistics for the given number of distinct commands.
     fn new(commands: usize) -> WorkerStats {
         WorkerStats {
             commands: (0..commands).map(|_| CommandStats::default()).collect(),
@@ -305,7 +305,7 @@ pub struct CommandTotals {
 }
 
 impl Stats {
-    /// Creates empty statistics for `workers` workers and `commands` distinct commands.
+    /// Creates empty statistics for the given numbers of workers and distinct commands.
     pub fn new(workers: usize, commands: usize) -> Stats {
         let workers = (0..=workers).map(|_| WorkerStats::new(commands)).collect();
         Stats {
@@ -397,8 +397,8 @@ impl Stats {
         self.sampler.lock().rates()
     }
 
-    /// Returns the number of keys that have expired since the last reset, given the lifetime total
-    /// `lifetime_total`.
+    /// Returns the number of keys that have expired since the statistics were last reset.
+    /// `lifetime_total` also includes the keys that expired before the reset.
     pub fn expired_keys_since_reset(&self, lifetime_total: u64) -> u64 {
         lifetime_total.saturating_sub(self.expired_before.load(Ordering::Relaxed))
     }

@@ -1,7 +1,7 @@
 //! Writes the process log to the console or a file, as text or JSON.
 //!
 //! ```text
-//!  tracing ─▶ level, which can be changed ─▶ text | JSON ─▶ escaped ─▶ queue ─▶ the console, or `logfile`
+//!  tracing ─▶ level filter ─▶ format as text or JSON ─▶ escape ─▶ queue ─▶ console or `logfile`
 //! ```
 //!
 //! Clients control some of the logged text, such as names, addresses and script messages. Control

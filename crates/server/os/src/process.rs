@@ -50,7 +50,7 @@ pub fn clamp_max_clients(config: &mut Config) {
     }
 }
 
-/// Tries to raise the open file limit enough for `clients` connections. Returns the number of
+/// Tries to raise the open file limit enough for the given number of clients. Returns the number of
 /// clients that the resulting limit allows.
 pub fn raise_open_file_limit(clients: u64) -> u64 {
     let wanted = clients.saturating_add(RESERVED_FILES);

@@ -1,8 +1,8 @@
 //! Entry points for fuzzers. Not a public interface.
 //!
 //! ```text
-//!  bytes ─▶ the decoder, whole and in pieces                               requests
-//!  bytes ─▶ words or raw bytes, cut anywhere ─▶ a connection of a server   conversation
+//!  fuzz_request_decoder   decodes the input as requests, both at once and incrementally
+//!  fuzz_conversation      sends raw bytes or generated commands to a server in arbitrary chunks
 //! ```
 //!
 //! No input may cause a panic or a hang. The server must answer every request with valid RESP, and
@@ -86,8 +86,8 @@ fn whole(bytes: &[u8], limits: &Limits) -> (Vec<Words>, Outcome) {
     }
 }
 
-/// Decodes `bytes` incrementally, as if they arrived in pieces, decoding up to `most` requests
-/// ahead.
+/// Decodes `bytes` incrementally, as if they arrived in pieces. `most` limits the number of
+/// requests that the decoder parses ahead.
 fn in_pieces(bytes: &[u8], mut piece: impl FnMut() -> usize, most: usize) -> (Vec<Words>, Outcome) {
     let mut decoder = Decoder::default();
     let mut ahead = RequestLookahead::default();

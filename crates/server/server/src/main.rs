@@ -5,9 +5,10 @@
 //! exits:
 //!
 //! ```text
-//!  file, environment, flags ─▶ Config ─┬─▶ log, signals ─▶ start_node ─▶ wait for a signal or SHUTDOWN
-//!                                      ├─ --check-config ─▶ exit
-//!                                      └─ --check-health ─▶ ask the server that runs with these settings
+//!  file, environment, flags ─▶ Config
+//!     ├─ by default ─────▶ set up logging and signals ─▶ start_node ─▶ run until shutdown
+//!     ├─ --check-config ─▶ exit after validating the settings
+//!     └─ --check-health ─▶ query the running server's health endpoint
 //! ```
 //!
 //! Signal handlers are installed before the server starts, so that a long startup can be
@@ -269,8 +270,8 @@ impl Started {
 
     fn reload_later(&self) {
         self.reload.store(true, Ordering::SeqCst);
-        // Check the flag here as well, because the server may have just finished starting and
-        // checked the flag before it was set.
+        // Check for a pending reload here as well. Startup may have just finished, and its own
+        // check may have run before the reload flag was set.
         self.reload_if_asked();
     }
 

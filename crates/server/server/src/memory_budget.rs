@@ -37,22 +37,22 @@ const MARGIN: u64 = 12 << 20;
 const CACHE_MARGIN: u64 = 16 << 20;
 /// Bytes that the process needs in addition to the index while it opens the store.
 const PROCESS: u64 = 24 << 20;
-/// The index, the in-memory files and the clients are each guaranteed a minimum share of memory.
-/// That share is the total memory divided by this number.
+/// Divisor for the minimum memory guarantee. The index, the in-memory files and the clients may
+/// each use at least one sixteenth of the total memory.
 const LEAST_PART: u64 = 16;
 /// The memory used by clients is limited to `1 / CLIENTS_PART` of the total memory. The same limit
 /// applies to the old record versions that a snapshot retains.
 const CLIENTS_PART: u64 = 4;
-/// Each buffer for the store's background work is limited to the total memory divided by this
-/// number.
+/// Divisor that limits each of the store's background buffers to 1/32 of the total memory.
 const BUFFER_PART: u64 = 32;
-/// The log written between two checkpoints is limited to the total memory divided by this number,
-/// because recovery needs memory for every deletion since the last checkpoint.
+/// Divisor that limits the number of log bytes written between two checkpoints to half of the total
+/// memory. The limit is needed because recovery uses memory for every deletion since the last
+/// checkpoint.
 const REPLAY_PART: u64 = 2;
 /// Bytes of disk space per checkpoint entry, including the margin that compaction reserves for it.
 const CHECKPOINT_ENTRY: u64 = 12;
-/// The total size of live records is not limited as long as the free space exceeds the size of the
-/// log by at least this many bytes.
+/// Threshold in bytes above which disk space counts as plentiful. If the free space exceeds the
+/// log's size by at least this much, no limit is placed on the total size of live records.
 const FAR: u64 = 1 << 30;
 /// One fifth of a volume is set aside for garbage and reserved space. With less, compaction would
 /// spend most of its time copying live records.
@@ -125,9 +125,9 @@ impl BudgetPlanner {
     /// Computes the budget from a measurement. The `memory-budget` and `index-memory` settings
     /// override the corresponding limits.
     pub fn plan(&mut self, measured: &MemoryMeasurement, config: &Config) -> MemoryBudget {
-        // A server that cannot evict keys can free memory for large commands only by reclaiming
-        // garbage. If it reserved more memory for them than it can free, it would have to reject
-        // small writes too.
+        // Set memory aside for large commands only if the server can free that memory, either by
+        // evicting keys or by compacting garbage. Otherwise, the reservation would cause small
+        // writes to be rejected too.
         let can_make_room = config.is_cache() || measured.live_records_fit_easily();
         let demand = if can_make_room { measured.demand } else { 0 };
         let measured = &MemoryMeasurement { demand, ..*measured };

@@ -4,9 +4,9 @@
 //! machine's memory. In Aryavarth, `maxmemory` limits the data on disk, so the meaning of
 //! `used_memory` depends on whether it is set:
 //!
-//! | | `used_memory` | the dataset in it | its peak |
+//! | | `used_memory` | portion reported as the dataset | peak |
 //! |---|---|---|---|
-//! | with `maxmemory` | the size that the limit counts | all of it | updated after each batch |
+//! | with `maxmemory` | data counted toward the limit | all of it | updated after each batch |
 //! | without | the index, clients, the replication backlog and cached code | the index | [sampled](sample_peak_memory) |
 //!
 //! Each quantity has its own peak, and all ratios are derived here from a single measurement, so
@@ -163,8 +163,9 @@ impl MemoryReport {
         self.resident.saturating_sub(self.mapped)
     }
 
-    /// Returns the part of [`unreclaimable_bytes`](MemoryReport::unreclaimable_bytes) that is not
-    /// accounted for.
+    /// Returns an estimate of memory fragmentation: the
+    /// [`unreclaimable_bytes`](MemoryReport::unreclaimable_bytes) minus the memory allocated by
+    /// known components.
     pub fn fragmentation_bytes(&self) -> u64 {
         self.unreclaimable_bytes().saturating_sub(self.allocated)
     }

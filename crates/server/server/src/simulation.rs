@@ -2,9 +2,10 @@
 //! disk.
 //!
 //! ```text
-//!  simulated socket ═▶ worker ─▶ commands ─▶ queues ─▶ RaftLog ─▶ groups ─▶ StoreObserver ─▶ the store
-//!     a task of the machine ┘     shards, views ◀── who leads ┘└─▶ completion task
-//!                                      ClusterNode: heartbeats, reconciler, repair …      ◀═ SimNetwork
+//!  simulated socket ═▶ worker ─▶ write queues ─▶ RaftLog ─▶ Raft groups ─▶ StoreObserver ─▶ store
+//!  SimNetwork ═▶ ClusterNode: heartbeats, reconciler, repair …
+//!
+//!  The worker runs as a task on the simulated machine instead of as a thread.
 //! ```
 
 use std::net::SocketAddr;

@@ -2,8 +2,9 @@
 //! stop.
 //!
 //! ```text
-//!  wait for replicas, unless `now` ─▶ write the RDB file, if `save` ─▶ stop
-//!        └ SHUTDOWN ABORT                   └ it fails, without `force`: the server keeps running
+//!  1. Wait for replicas, unless NOW is given. SHUTDOWN ABORT can cancel the shutdown here.
+//!  2. Write the RDB file if SAVE is given. A failure cancels the shutdown unless FORCE is given.
+//!  3. Stop the server.
 //! ```
 
 use std::sync::Arc;

@@ -2,9 +2,9 @@
 //!
 //! ```text
 //!  tls-cert-file ─┐
-//!  tls-key-file ──┼─▶ load ─▶ ServerConfig ─▶ SharedTls ─▶ new connections of clients
+//!  tls-key-file ──┼─▶ load ─▶ ServerConfig ─▶ SharedTls ─▶ new client connections
 //!  tls-ca-cert-file                              ▲
-//!                       SIGHUP, CONFIG SET ─ load ┤   old connections keep what they have
+//!                       SIGHUP, CONFIG SET ─ load ┤   existing connections are unaffected
 //!                                                ▼
 //!  peer-tls-* ─▶ load_peer_certificates ─────▶ PeerTls ─▶ new connections between nodes
 //! ```

@@ -4,10 +4,10 @@
 //! proposed together, so they share the cost of a commit.
 //!
 //! ```text
-//!  a round:  wait for events
-//!            each ready connection: read, evaluate its requests, gather replies; send long ones
-//!            propose their writes, one batch for each shard queue
-//!            each connection: send the replies that may go out
+//!  1. Wait for I/O events.
+//!  2. Read and execute the requests of each ready connection. Send large replies immediately.
+//!  3. Propose the writes, as one batch per shard.
+//!  4. Send the replies that are not waiting for a commit.
 //! ```
 //!
 //! A round ends after about a millisecond, and the next one continues with the remaining work. When
@@ -196,7 +196,7 @@ impl Worker {
         self.connections.handle.mark_stopped();
     }
 
-    /// Waits up to `longest` for events, and handles them.
+    /// Waits for I/O events and handles them. `longest` is the timeout for the wait.
     fn poll_once(&mut self, events: &mut Events, longest: Duration) -> io::Result<()> {
         match self.connections.poll.poll(events, Some(longest)) {
             Ok(()) => {}

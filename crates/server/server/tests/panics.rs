@@ -234,7 +234,7 @@ fn child() {
     std::process::exit(0);
 }
 
-/// Sends `what` to `address` and waits briefly for a response.
+/// Sends the given text to `address` and waits briefly for a response.
 fn ask(address: SocketAddr, what: &str) {
     let Ok(mut server) = TcpStream::connect(address) else { return };
     server.set_read_timeout(Some(Duration::from_millis(200))).unwrap();

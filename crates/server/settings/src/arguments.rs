@@ -1,7 +1,8 @@
 //! The command-line arguments of `aryavarth serve`, which has one option per setting.
 //!
 //! ```text
-//!  aryavarth serve --port 7 ─▶ ServerArguments ─ to_args ─▶ aryavarth-server --port=7 ─▶ ServerArguments ─▶ Sources
+//!  CLI:     aryavarth serve --port 7  ─▶ ServerArguments ─ to_args ─▶ the server's command line
+//!  server:  aryavarth-server --port=7 ─▶ ServerArguments ─▶ Sources
 //! ```
 //!
 //! The CLI parses the same arguments as the server, so that it can provide help, completions and
@@ -87,7 +88,8 @@ fn own_flags() -> impl Iterator<Item = CommandLineFlag> {
 }
 
 fn argument(flag: CommandLineFlag) -> Arg {
-    // The part after a semicolon describes how the value is written in the configuration file.
+    // Drop everything after the first semicolon, because that part of the description applies only
+    // to the configuration file.
     let allowed = flag.allowed.split(';').next().unwrap_or_default();
     let default = if flag.default.is_empty() { "none" } else { &flag.default };
     let help = format!("{} [values: {allowed}] [default: {default}]", flag.help);

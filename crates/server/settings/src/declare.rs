@@ -1,10 +1,10 @@
 //! The macro that turns the table of settings into code.
 //!
 //! ```text
-//!  /// what it is                                                   ┌─▶ struct Config, its defaults
-//!  "port" port: u16 = 6379, [0, 65_535] "", Restart;  ─ settings! ─┤
-//!   name  field type  default  bounds  unit  reach                 └─▶ SETTINGS: file, variables,
-//!                                                                      flags, CONFIG, documentation
+//!  /// help text                                                    ┌─▶ Config and its defaults
+//!  "port" port: u16 = 6379, [0, 65_535] "", Restart;  ─ settings! ──┤
+//!   name  field type  default  bounds  unit mutability              └─▶ SETTINGS: metadata for
+//!                                                                       parsing, CONFIG and docs
 //! ```
 
 /// Generates `Config` and `SETTINGS` from the table in `table.rs`, which is its only caller.

@@ -1,7 +1,7 @@
 //! Reads and atomically replaces configuration and ACL files.
 //!
 //! ```text
-//!  read ─▶ change ─▶ write a temporary file ─▶ sync ─▶ rename over it ─▶ sync the directory
+//!  read ─▶ change ─▶ write a temporary file ─▶ sync ─▶ rename into place ─▶ sync the directory
 //! ```
 //!
 //! A concurrent reader always sees either the old contents or the new ones.

@@ -5,9 +5,9 @@
 //! The handling of all four sources and the documentation are derived from that table.
 //!
 //! ```text
-//!            file ─┐                                       ┌─▶ hot(): atomics, read with every request
-//!    ARYAVARTH_* ──┼─▶ Config::load ─▶ Config ─▶ LiveConfig┼─▶ current(): all of them
-//!         --flags ─┘         ▲                     ▲   │   └─▶ rewrite(): back into the file
+//!            file ─┐                                       ┌─▶ hot(): lock-free copies
+//!    ARYAVARTH_* ──┼─▶ Config::load ─▶ Config ─▶ LiveConfig┼─▶ current(): all settings
+//!         --flags ─┘         ▲                     ▲   │   └─▶ rewrite(): saves to the file
 //!                      table.rs             CONFIG SET └─▶ CONFIG GET
 //! ```
 //!

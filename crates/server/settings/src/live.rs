@@ -4,8 +4,8 @@
 //! validation and the server has applied it, so a rejected change has no effect.
 //!
 //! ```text
-//!  CONFIG SET ─▶ a copy, changed ─▶ do they go together? ─▶ the server acts ─▶ the copy takes over
-//!                     └── any refusal: the copy is dropped and nothing has happened ──┘
+//!  CONFIG SET ─▶ modify a copy ─▶ check for conflicts ─▶ apply to the server ─▶ publish the copy
+//!                     └─── on any error, the copy is discarded ───┘
 //! ```
 //!
 //! Readers therefore only ever see a valid configuration. Changes are serialized by a lock.

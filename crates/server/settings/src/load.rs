@@ -2,7 +2,7 @@
 //! increasing order of precedence.
 //!
 //! ```text
-//!  defaults ◀── file ◀── ARYAVARTH_* ◀── --flags      then: do they go together?
+//!  defaults ◀── file ◀── ARYAVARTH_* ◀── --flags      (the result is then checked for conflicts)
 //! ```
 //!
 //! All sources are read before any error is reported, so that the user sees every error in one run.

@@ -1,7 +1,7 @@
 //! Defines the order in which `CONFIG GET` lists settings.
 //!
 //! ```text
-//!  settings │ aliases │ options of Redis by topic, each with its older name │ names of Valkey
+//!  native settings │ aliases │ Redis options by topic, each with its legacy name │ Valkey names
 //! ```
 //!
 //! When support for a Redis option is added, the option moves into the settings table but keeps its

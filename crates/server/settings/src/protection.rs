@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!  variables ─▶ requests ──┐
-//!  all sources ─▶ Config ──┴─▶ a problem for each request that the final settings do not meet
+//!  all sources ─▶ Config ──┴─▶ an error for each request that the final settings do not meet
 //! ```
 //!
 //! Requests are checked against the final settings, so the precedence of sources cannot silently

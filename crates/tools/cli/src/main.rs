@@ -6,11 +6,11 @@
 //! for example, works the same way with `--dir` and with `--addr`.
 //!
 //! ```text
-//! arguments ─▶ commands/<one each> ─▶ store ─▶ the engine
+//! arguments ─▶ subcommand module ───▶ store ─▶ the engine
 //!                 │        │            └────▶ remote (a server, over TCP or TLS)
 //!              formats   output, progress ─▶ stdout, stderr
 //!                 │
-//!               files (the user's own, never the store's)
+//!               files (the user's input and output files)
 //! ```
 //!
 //! When invoked under the name `redis-cli` or `valkey-cli`, the program emulates that tool (see

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  key ─▶ slot ─▶ CLUSTER SLOTS ─▶ node ─▶ reply
-//!                                    └─▶ MOVED slot host:port: nothing was done, ask there
+//!                                    └─▶ MOVED slot host:port: not executed, resend to host:port
 //! ```
 
 use std::time::{Duration, Instant};

@@ -8,7 +8,7 @@
 //!
 //! ```text
 //!  Address ─▶ Stream (TCP, TLS, a Unix socket) ─┬─▶ Connection ─▶ Value ─▶ Info, SlotRange
-//!             or any other Read + Write ────────┘        └─▶ questions to a Sentinel; the start of PSYNC
+//!             or any other Read + Write ────────┘        └─▶ Sentinel queries, PSYNC handshake
 //! ```
 //!
 //! # Invariants

@@ -1,7 +1,8 @@
 //! The marker in an RDB file that records which store wrote the file, and at which sequence number.
 //!
 //! ```text
-//!  aryavarth-saved  redis;1234;5f3a9c0e71b2d846;      lineage; last write; id of the store
+//!  field name       Redis or Valkey lineage;sequence number of the last write;store ID;
+//!  aryavarth-saved  redis;1234;5f3a9c0e71b2d846;
 //! ```
 //!
 //! The marker is an auxiliary field near the start of the file, which Redis ignores.

@@ -106,8 +106,8 @@ fn search(site: &DeploymentUnderTest, at: usize) -> Result<String> {
     Ok(format_reply(&site.connect_to_node(at)?.try_call(SEARCH)?))
 }
 
-/// Checks that each node has logged more keys that failed to be indexed than `before` lists for it,
-/// and that its searches still find the other hashes.
+/// Checks that each node has logged new indexing failures, and that its searches still find the
+/// unaffected hashes. `before` holds each node's earlier number of failures.
 fn check_indexing(site: &DeploymentUnderTest, before: &[usize]) -> Result {
     for (at, node) in site.nodes.iter().enumerate() {
         eventually("a key that panics in the log", || Ok(failed_keys(node) > before[at]))?;

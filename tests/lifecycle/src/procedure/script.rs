@@ -2,12 +2,12 @@
 //! the available steps.
 //!
 //! ```text
-//! settings model=valkey-9.1               the real server, if it is not Redis 8.8
-//! start a --save ""                       a server with its arguments; its directory is `a`
-//!     appendonly yes                      its `redis.conf`, for this start and later ones
-//! write a                                 a numbered write
+//! settings model=valkey-9.1               selects the reference server (default: Redis 8.8)
+//! start a --save ""                       starts server `a` in directory `a` with these arguments
+//!     appendonly yes                      a `redis.conf` line, also used for later starts
+//! write a                                 sends a numbered write to server `a`
 //!     SADD set @members:0:300             further commands; `arguments.rs` explains `@`
-//! try call a REPLICAOF 127.0.0.1 @b       `try`: we may refuse; `@b` is the port of `b`
+//! try call a REPLICAOF 127.0.0.1 @b       `try`: Aryavarth may reject it; `@b`: port of server `b`
 //! ```
 
 use std::fmt;

@@ -163,7 +163,8 @@ pub struct FileTracker {
 impl FileTracker {
     pub fn record_observed_history(&mut self, location: &DataLocation, history: &History) {
         let key = (location.dir.clone(), location.dbfilename.clone());
-        // An existing store is never removed or hidden, even if persistence is later disabled.
+        // Keep tracking a location that already has a store, even if persistence is now disabled,
+        // because the server never removes or hides an existing store.
         if !location.keeps_nothing || self.served.contains_key(&key) {
             self.served.insert(key, history.clone());
         }

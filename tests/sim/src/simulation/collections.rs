@@ -2,10 +2,10 @@
 //! used as a queue (`queues.rs`), and a stream (`streams.rs`).
 //!
 //! ```text
-//!  value 7    a: 7, b: 7, p0: xxx…, p1: xxx…, …      HGETALL must return all of it, or what another write left
-//!  set 8      MULTI, DEL h, HSET h a 8 b 8 p0 …, EXEC     another collection
-//!  set 9      HSETEX h PXAT … FIELDS 2 a 9 b 9            fields that expire, in the year 2100
-//!  set 10     HSET h a 10 b 10                            fields that never expire; only two elements change
+//!  value 7  a: 7, b: 7, p0: xxx…, p1: xxx…, …         HGETALL must never see a partial write
+//!  set 8    MULTI, DEL h, HSET h a 8 b 8 p0 …, EXEC   replaces the whole hash
+//!  set 9    HSETEX h PXAT … FIELDS 2 a 9 b 9          sets two fields to expire in the year 2100
+//!  set 10   HSET h a 10 b 10                          sets two fields without an expiry time
 //! ```
 //!
 //! Only one in five seeds runs these clients.

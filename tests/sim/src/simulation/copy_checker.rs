@@ -118,8 +118,8 @@ impl ReplicaCountChecker {
         let Some(topology) = state.in_force(&(old - new)) else { return };
         let is_counted = topology.node(node).is_some_and(|it| it.state != NodeState::Gone)
             && topology.corruption_state(node).is_none();
-        // Two voters count as one replica, because a group has two only while its single replica is
-        // being moved.
+        // A group has exactly two voters only while its single replica is being moved to another
+        // node, so treat such a group as having one replica.
         let before = if old.len() == 2 { 1 } else { old.len() };
         let needed = before.min(topology.required_replicas(shard).get().into());
         let left = state.copies(new);

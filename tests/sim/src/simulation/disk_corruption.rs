@@ -1,10 +1,12 @@
 //! Injects disk corruption by changing bytes or making them unreadable.
 //!
 //! ```text
-//!  node running ── a read: an error for that key │ a Raft log: its group stops │ not accessed: no effect
-//!  node starts ─── refuses, and reports the place │ its checkpoint makes reading it unnecessary
-//!  in the end ──▶ turned off and replaced by a new machine, as an operator would after a scrub
-//!     or, if nodes replace themselves: repaired, or another node on the same machine
+//!  while running  Reading a corrupt key returns an error. A corrupt Raft log stops its group.
+//!                 Corruption in data that is never read has no effect.
+//!  at startup     The node refuses to start and reports where the corruption is, unless a
+//!                 checkpoint lets it skip that part of the log.
+//!  finally        The machine is turned off and replaced, as an operator would do. With automatic
+//!                 replacement, the node instead repairs its data or rejoins as a new node.
 //! ```
 //!
 //! The number of machines that are corrupt at the same time never exceeds what the cluster can

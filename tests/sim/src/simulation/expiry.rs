@@ -2,11 +2,11 @@
 //! disappear.
 //!
 //! ```text
-//!  MULTI, SET k 7 PX 900, PEXPIRETIME k, EXEC  ─▶ OK, D: the value 7 is there until D
+//!  MULTI, SET k 7 PX 900, PEXPIRETIME k, EXEC  ─▶ OK, D      (D is the deadline of the value 7)
 //!
-//!  nearly D                                            D has passed for a while
+//!          shortly before D                             some time after D
 //!  ───────────────┼───────────────────────────────────────────┼──────▶ time
-//!   it is there   │   it may go, once, and stays away         │ it is gone
+//!   k must exist  │  k may expire, and must then not reappear │ k must have expired
 //! ```
 //!
 //! Every value is written once and has a single expiry time, so changing the expiry also writes a

@@ -129,8 +129,8 @@ impl ClusterSimulation {
     }
 }
 
-/// Polls until `wrong` reports no problem. Unlike the supervisor's wait loop, this does not touch
-/// clocks or machines.
+/// Polls the given check until it reports no problem. Unlike the supervisor's wait loop, this does
+/// not touch clocks or machines.
 async fn poll(
     cluster: &Cluster,
     interval: Duration,

@@ -1,12 +1,12 @@
 //! Simulates a cluster of complete nodes in one process, driven by a single seed.
 //!
 //! ```text
-//!  seed ─▶ world ─▶ machines: disk · clock · node, server ◀─▶ FaultyNetwork: delays, losses, partitions
-//!            │           │ what groups do to their logs
+//!  seed ─▶ world ─▶ machines: disk · clock · node, server ◀─▶ FaultyNetwork
+//!            │           │ Raft log operations
 //!            │           ▼
-//!            │         RaftChecker: Raft's guarantees, at each step
+//!            │         RaftChecker: verifies Raft's guarantees at each step
 //!            ├─▶ clients ─▶ History ─▶ linearizable?
-//!            └─▶ nemesis: crashes, pauses, partitions, clocks, full and corrupt disks, purges, moves
+//!            └─▶ nemesis: injects crashes, pauses, partitions, clock errors, disk faults, …
 //! ```
 //!
 //! Everything runs on one thread with Tokio's paused clock, so the seed determines every event.

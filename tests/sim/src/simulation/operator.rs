@@ -1,8 +1,10 @@
 //! A simulated operator who replaces a node with a new one while faults are being injected.
 //!
 //! ```text
-//!  a new machine joins ─▶ `cluster remove`, sent to any node until accepted ─▶ the old node has no replicas
-//!                          or `remove --lost` if it is off                      and is removed, or marked as gone
+//!  1. A new machine joins the cluster.
+//!  2. The operator retries `cluster remove` until a node accepts it, adding `--lost` if the old
+//!     node is powered off.
+//!  3. The old node loses its replicas and is removed, or it is marked as gone.
 //! ```
 
 use std::sync::Arc;
@@ -25,7 +27,7 @@ use super::trace::Trace;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(6);
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// An in-progress replacement of the machine `from` with the machine `to`.
+/// A machine replacement in progress. `from` is the old machine and `to` is the new one.
 #[derive(Clone)]
 struct Replacement {
     from: MachineId,
@@ -116,7 +118,7 @@ impl Operator {
         !self.replacing.is_empty()
     }
 
-    /// Starts replacing the machine `from` with a new one.
+    /// Starts replacing the given machine with a new one.
     pub async fn replace_machine(
         &mut self,
         cluster: &mut Cluster,

@@ -1,10 +1,10 @@
 //! A workload that uses lists as queues and checks that no item is lost, duplicated or reordered.
 //!
 //! ```text
-//!  RPUSH q 7:0 7:1 … 7:31     all items of a push, or none
-//!  LPOP q                     7:0: an item comes once, and before those that were pushed after it
-//!  BLPOP q 0.1                the same, or waits for a push
-//!  at the end: LRANGE q 0 -1  all other items, except those that pops without an answer may have taken
+//!  RPUSH q 7:0 7:1 … 7:31     appends all items atomically
+//!  LPOP q                     returns each item at most once, in the order of the pushes
+//!  BLPOP q 0.1                like LPOP, but waits for a push if the queue is empty
+//!  at the end: LRANGE q 0 -1  returns the remaining items; unanswered pops may have taken some
 //! ```
 //!
 //! The items are sized so that a queue starts in the small list encoding and switches to the large

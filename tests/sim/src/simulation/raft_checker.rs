@@ -4,12 +4,12 @@
 //! vote, commit and sync to this checker. From those reports it maintains the following model:
 //!
 //! ```text
-//!  replica    live     its log now                      ─┐
-//!             durable  its log after a power failure     │ reported by the watched store
-//!             voice    the votes it gave                ─┘
-//!  shard      known    (index, term) ─▶ contents and previous term: log matching
-//!             chosen   index ─▶ (term, contents): committed for ever
-//!             leaders  term ─▶ node
+//!  per replica  live     the current log
+//!               durable  the log that would survive a power failure
+//!               given    term ─▶ the candidate that the replica voted for
+//!  per shard    known    (index, term) ─▶ contents and previous term, to check log matching
+//!               chosen   index ─▶ term and contents of the committed entry
+//!               leaders  term ─▶ the node that was elected
 //! ```
 //!
 //! An entry is *chosen* when any replica first treats it as committed. At that point, a majority of

@@ -69,8 +69,8 @@ impl ClusterSimulation {
         world
     }
 
-    /// Runs the scaling scenario with up to `nodes` nodes, calling `report` after each phase. Fails
-    /// with the first violated guarantee.
+    /// Runs the scaling scenario, growing the cluster to the given number of nodes and calling
+    /// `report` after each phase. Fails with the first violated guarantee.
     pub async fn run_scaling_scenario(
         &mut self,
         nodes: u64,

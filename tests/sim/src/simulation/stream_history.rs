@@ -1,9 +1,9 @@
 //! Records what clients observed of streams, and checks it against the following rules.
 //!
 //! ```text
-//!  XADD s * e 7      entry 7 has one id, and remains until XTRIM may have removed it
+//!  XADD s * e 7      the entry gets exactly one ID, and only XTRIM can remove it
 //!  XREADGROUP … >    delivers an entry once; from then on it is pending
-//!  XACK              one returns 1; the entry is not pending any more
+//!  XACK              returns 1 at most once per entry, which is then no longer pending
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};

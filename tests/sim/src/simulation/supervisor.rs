@@ -2,10 +2,10 @@
 //! follows:
 //!
 //! ```text
-//!  stops because corruption hides keys ──▶ restarted: it replaces itself
-//!  stops because it was removed ─────────▶ its disk is emptied if the shards do without it, and it joins as a new node
-//!  waits long to be admitted ────────────▶ asks another member
-//!  gone, and no node can take its place ─▶ its disk is emptied if the shards do without it
+//!  stopped because of corruption   ─▶ restart the node, so that it rejoins as a new node
+//!  stopped because it was removed  ─▶ once no shard needs its data, wipe its disk and rejoin
+//!  join request takes too long     ─▶ retry through another member
+//!  lost, with no replacement node  ─▶ once no shard needs its data, wipe its disk and rejoin
 //! ```
 //!
 //! A lost node that comes back keeps its data for as long as any Raft group may need it.
@@ -78,8 +78,8 @@ impl Supervisor {
         .await
     }
 
-    /// Keeps supervising the cluster until `wrong` reports no problem. Fails if that takes longer
-    /// than `within`.
+    /// Keeps supervising the cluster until the given check reports no problem. Fails if the time
+    /// limit (`within`) expires first.
     pub async fn await_resolved(
         &mut self,
         cluster: &mut Cluster,

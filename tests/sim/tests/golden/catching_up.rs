@@ -21,7 +21,7 @@ const TAIL: u64 = 1_064;
 struct Scene(ScriptedCluster);
 
 impl Scene {
-    /// Sets up three nodes, one of which is down while `writes` writes are committed.
+    /// Sets up three nodes, and commits the given number of writes while one node is down.
     fn after_missing(writes: u64, value_bytes: usize) -> Scene {
         let sharding = Sharding::Fixed(ShardCount::new(1).unwrap());
         let plan =

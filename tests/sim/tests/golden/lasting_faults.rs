@@ -56,8 +56,8 @@ impl Scene {
         self.machines.iter().copied().filter(|other| *other != machine).collect()
     }
 
-    /// Transfers leadership of the shard to `to` and pins it there, so that the cluster keeps
-    /// trying to move it back after a failover.
+    /// Transfers leadership of the shard to the given node and pins it there, so that the cluster
+    /// keeps trying to move it back after a failover.
     fn transfer(&self, to: MachineId) {
         let transfer = AdminRequest::Transfer { shard: Some(SHARD.0), to: to.0 };
         self.cluster.send_admin_request(self.leader(META_GROUP), transfer).unwrap();
@@ -93,8 +93,8 @@ impl Scene {
         }
     }
 
-    /// Sends a write to every node once a second for `seconds` seconds, and asserts that each one
-    /// gets a reply.
+    /// Sends a write to every node once a second for the given duration, and asserts that each
+    /// write gets a reply.
     #[track_caller]
     fn assert_answers(&self, seconds: u32) {
         let mut sent = Vec::new();

@@ -3,12 +3,12 @@
 //!
 //! ```text
 //! # A remark.
-//! !start 1 2 3                   starts nodes, one after the other; the first one founds the cluster
-//! @2                             from here on, a connection to node 2
-//! @2 reader                      another one
+//! !start 1 2 3                   starts nodes in order; the first one bootstraps the cluster
+//! @2                             sends the following commands to node 2
+//! @2 reader                      switches to a second connection to node 2, named `reader`
 //! > GET name
 //! "john doe"
-//! ~> GET name                    again and again, until it is answered as the script says
+//! ~> GET name                    retries the command until it gets the expected reply
 //! "jane doe"
 //! ```
 //!
@@ -18,41 +18,48 @@
 //! the test. The following directives are available:
 //!
 //! ```text
-//! !shards 3                      before the first node, as are these: its shards,
-//! !growing 8                     or one, split as nodes join, so many at most,
-//! !factor 3                      on how many nodes each is to be,
-//! !routing forward               and whether requests are passed on
-//! !replicated                    after these: the nodes form a replicated server
-//! !table                         nodes, and where the shards are; ~!table until it is as the script says
-//! !admin transfer all 2           what `aryavarth cluster transfer|drain|undrain|remove|…` asks a node for
-//! !recover                       the plan of `aryavarth cluster recover`
-//! !confirm                       confirms the last plan
-//! !release 1                     nodes that start from now on have a release with this cluster version
-//! !versions                      the cluster version that each running node knows
-//! !ended 2                       whether it has exited on its own, and why
-//! !crash 2                       loses its power; what was not synced is gone
-//! !kill 2                        its process is killed
-//! !pause 2, !resume 2            suspends or resumes its process
-//! !cut 1 | 2 3                   nothing passes between these sides
-//! !repair                        and all passes again
-//! !clock 2 86400s                its wall clock is set a day ahead; 0s for right, -60s for a minute behind
-//! !fill 1 2 3, !free 1 2 3       no byte is free on their disks; there is space again
-//! !compact 1 2 3                 they compact their stores
-//! !repairs 1s                    nodes that start from now on scrub in this period (0s: never), and replace themselves
-//! !corrupt 2 text                flips a bit wherever its log has this text; with `text -9`, nine bytes before it
-//! !wipe 2 text -9                overwrites the text, and nine bytes before it, with zeros
-//! !forge 2 old new               changes this value under a valid checksum, or without `new` removes its key; or else sets the key `old`
-//! !differences                   the comparisons of replicas by the node in use, and what its status says of them
-//! !image 2, !rollback 2          takes an image of its disk; puts the image back while it is off
-//! !exists 2 /node/segments       whether its disk has this file, or one below it
-//! !launch 2                      starts a node without waiting for it; a later !start waits
-//! !status                        the state of the cluster, as the node in use shows it
-//! !problems                      the problems of this status, and why the node is not ready
-//! !advice                        the steps that this status advises
-//! !log text                      the warnings and errors of all nodes that contain this text
-//! !slowest                       the longest wait for a reply since the last !slowest
-//! !repeat 9 > GET k$n ; !table   these lines with $n from 001 to 009; prints each different output once, with $n again
-//! !sleep 5ms
+//! Before the first node starts:
+//! !shards 3                 sets a fixed number of shards
+//! !growing 8                starts with one shard, which splits into at most 8 as nodes join
+//! !factor 3                 sets the replication factor
+//! !routing forward          makes nodes forward requests instead of redirecting them
+//! !replicated               forms a replicated server; must follow the directives above
+//!
+//! At any time:
+//! !table                    prints the nodes and shard placement; ~!table retries until it matches
+//! !admin transfer all 2     sends the request of `aryavarth cluster transfer|drain|remove|…`
+//! !recover                  prints the plan of `aryavarth cluster recover`
+//! !confirm                  confirms the last recovery plan
+//! !release 1                sets the cluster version supported by nodes that start from now on
+//! !versions                 prints the cluster version known to each running node
+//! !ended 2                  prints whether node 2 has exited on its own, and why
+//! !crash 2                  cuts the node's power, which discards unsynced writes
+//! !kill 2                   kills the node's process
+//! !pause 2, !resume 2       suspends or resumes the node's process
+//! !cut 1 | 2 3              partitions the network between these groups of nodes
+//! !repair                   heals the partition
+//! !clock 2 86400s           sets the node's wall clock a day ahead (0s: correct, -60s: behind)
+//! !fill 1 2, !free 1 2      fills the nodes' disks, or frees the space again
+//! !compact 1 2 3            compacts the nodes' stores
+//! !repairs 1s               sets the scrub period (0s: never) and enables automatic replacement
+//!                           for nodes that start from now on
+//! !corrupt 2 text           flips a bit at each occurrence of the text in the node's log;
+//!                           `text -9` flips a bit nine bytes earlier instead
+//! !wipe 2 text -9           overwrites the text and the nine bytes before it with zeros
+//! !forge 2 old new          replaces the value `old` with `new`, keeping checksums valid; without
+//!                           `new`, deletes the key; if no value matches, creates the key `old`
+//! !differences              prints the results of the current node's replica comparisons
+//! !image 2, !rollback 2     saves an image of the node's disk, or restores it to the stopped node
+//! !exists 2 /node/segments  prints whether the node has a file at or below this path
+//! !launch 2                 starts a node without waiting for it; a later !start waits
+//! !status                   prints the cluster status according to the current node
+//! !problems                 prints the problems in the status, and why the node is not ready
+//! !advice                   prints the actions that the status recommends
+//! !log text                 prints every node's warnings and errors that contain the text
+//! !slowest                  prints the highest request latency since the last !slowest
+//! !repeat 9 > GET k$n ; …   runs the `;`-separated lines with $n from 001 to 009, and prints each
+//!                           distinct output once, with the number replaced by $n
+//! !sleep 5ms                advances simulated time
 //! ```
 
 #![allow(clippy::unwrap_used)]

@@ -321,7 +321,7 @@ impl TestCluster {
         self.log(node).matches(needle).count()
     }
 
-    /// Waits until `needle` occurs at least `times` times in a node's log.
+    /// Waits until a node's log contains at least the given number of occurrences of `needle`.
     #[track_caller]
     pub fn await_log(&self, node: usize, needle: &str, times: usize) {
         let found = poll(TIMEOUT, || (self.count_in_log(node, needle) >= times).then_some(()));

@@ -1,7 +1,7 @@
 //! TCP proxies between nodes that can delay, throttle, stall, break or corrupt connections.
 //!
 //! ```text
-//!  node 0 ─dials node 1─▶ 10.77.0.2 on its own loopback ═ line 0→1 ═▶ outside ─▶ the real 10.77.0.2: node 1
+//!  node 0 ─▶ proxy at 10.77.0.2 on node 0's loopback ═ line 0→1 ═▶ node 1 at the real 10.77.0.2
 //! ```
 //!
 //! Each machine assigns the other machines' addresses to its own loopback interface and runs a
@@ -171,7 +171,8 @@ impl LinkProxy {
         }
     }
 
-    /// Returns whether a fault affects the next chunk, which is true for about one in `of` chunks.
+    /// Returns whether to inject a fault into the next chunk of data. The probability is about `1 /
+    /// of`.
     fn is_struck(&self, of: u64) -> bool {
         let number = self.pieces.fetch_add(1, Ordering::SeqCst);
         (number.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 40).is_multiple_of(of)

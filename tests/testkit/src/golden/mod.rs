@@ -2,8 +2,8 @@
 //! in behavior shows up as a diff of a script.
 //!
 //! ```text
-//!  tests/scripts/*.txt ─▶ run, by the crate's own means ─▶ the script with what its commands get now
-//!            └────────────────── the same? ──────────────────────────────┘
+//!  tests/scripts/*.txt ─▶ the crate's script runner ─▶ the script with the actual output
+//!            └────────────────── must be equal ──────────────────────────┘
 //! ```
 //!
 //! Each crate defines and runs its own commands. This module provides the common parts:

@@ -6,7 +6,7 @@
 //! reply:
 //!
 //! ```text
-//!  a  ├── set 1 ──┤                       an order that explains all answers:
+//!  a  ├── set 1 ──┤                       an order that explains all replies:
 //!  b       ├─ read: none ─┤                 b read: none, a set 1, c read: 1
 //!  c               ├─ read: 1 ─┤
 //!     ───────────────────────────▶ time

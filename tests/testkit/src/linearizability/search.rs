@@ -5,8 +5,8 @@
 //! breadth-first: each step extends every partial order found so far by one call.
 //!
 //! ```text
-//!  nothing taken ─▶ 1 call taken, in each way that there is ─▶ 2 ─▶ … ─▶ all: linearizable
-//!                                                              └─▶ nowhere: not
+//!  empty order ─▶ all valid orders of 1 call ─▶ of 2 calls ─▶ … ─▶ of all calls: linearizable
+//!                                                   └─▶ none can be extended: not linearizable
 //! ```
 //!
 //! Three rules keep the number of partial orders small, however many calls are unanswered, without

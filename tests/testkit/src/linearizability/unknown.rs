@@ -6,7 +6,7 @@
 //! such call. The search only tries that position, and only sequences of this form:
 //!
 //! ```text
-//!  [a set or a removal]  [if there is no value: a claim]  [additions]  ▶ the answered call fits
+//!  [a set or a removal]  [a set-if-absent]  [increments]  ─▶ the answered call
 //! ```
 //!
 //! Longer sequences are unnecessary, because a set or removal overwrites the effect of everything
@@ -163,8 +163,8 @@ struct SequenceSearch<'a> {
 }
 
 impl SequenceSearch<'_> {
-    /// Finds one unused call in `calls` for each operand in `numbers` that still has one. Each such
-    /// call is returned as a sequence of its own.
+    /// For each operand in `numbers`, looks in `calls` for an unused call with that operand. Each
+    /// call found is returned as a sequence of length one.
     fn unused(
         &self,
         calls: &BTreeMap<u64, Vec<Open>>,
@@ -212,8 +212,8 @@ impl SequenceSearch<'_> {
         }
     }
 
-    /// Collects every combination of unused add operations whose amounts sum to `left`. The amounts
-    /// are chosen in ascending order, starting at `least`.
+    /// Collects every combination of unused increments that adds up to a target sum (`left`). The
+    /// amounts are chosen in ascending order, and `least` is the smallest amount allowed.
     fn sum(&mut self, from: u64, left: u64, used: &[usize], least: u64) {
         if left == 0 {
             self.found.push((Some(from), used.to_vec()));

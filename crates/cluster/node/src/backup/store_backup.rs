@@ -2,7 +2,8 @@
 //! replica of every shard.
 //!
 //! ```text
-//!  each replica: leads, or has caught up with its leader ─▶ copy ─▶ still the same replicas, and no snapshot received?
+//!  wait until every local replica is up to date ─▶ copy the store
+//!      ─▶ verify that the set of replicas is unchanged and that none received a snapshot
 //! ```
 //!
 //! A replica that is receiving a snapshot is missing keys until the transfer completes, and a

@@ -27,7 +27,7 @@ use crate::error::NodeError;
 pub const FILE: &str = "cluster.toml";
 /// The newest identity file format that this release supports.
 const FORMAT: u32 = 2;
-/// The format for a cluster with a fixed number of shards.
+/// The identity file format that is written for a cluster with a fixed number of shards.
 const FIXED: u32 = 1;
 const HEAD: &str =
     "# Who this node is in its cluster. Written by the server; never copy it elsewhere.\n";

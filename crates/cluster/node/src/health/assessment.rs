@@ -2,9 +2,9 @@
 //! the operator can do about it.
 //!
 //! ```text
-//!  heartbeats of all nodes ─▶ a voter of the meta group ─ assess ─▶ summary ─▶ all nodes, with the next answers
-//!                                                                     ├─▶ CLUSTER INFO, /status
-//!                                                                     └─▶ CLUSTER STATUS, with all figures
+//!  heartbeats ─▶ meta group voter ─▶ health summary ─┬─▶ heartbeat responses to all nodes
+//!                                                    ├─▶ CLUSTER INFO, /status
+//!                                                    └─▶ CLUSTER STATUS, with statistics
 //! ```
 //!
 //! The assessment is a pure function of the topology and the heartbeats, so that all status

@@ -36,8 +36,8 @@ pub(crate) struct LocalHealth {
     /// Number of replicas that have not caught up since startup.
     pub(crate) behind: AtomicUsize,
     pub(crate) is_disk_full: AtomicBool,
-    /// The time since which the disk has been continuously full, not counting any period in which
-    /// this node led a group whose other disks were full too.
+    /// The time at which the disk was first found to be full. It is reset when the disk has space
+    /// again, and while this node leads a group in which the other disks are full too.
     full_since: Mutex<Option<Instant>>,
     pub(crate) large_packets: Mutex<LargePacketStatus>,
     /// Why the backup of the shards that this node leads is failing or stale.
@@ -141,9 +141,10 @@ impl LocalHealth {
 
     /// Returns whether to report a full disk, which makes this node hand over its shards.
     ///
-    /// A leader that merely compacts later than its followers should not lose its leadership and
-    /// its client connections. Unless live data has used up the reserve, compaction is therefore
-    /// given some time, which starts when the followers have space again.
+    /// The report is delayed to give compaction time to free space. Otherwise, a leader that merely
+    /// compacts later than its followers would lose its leadership and its client connections. The
+    /// delay starts when the followers have space again. There is no delay if live data has used up
+    /// the reserved disk space.
     fn should_report_full_disk(&self) -> bool {
         /// How long to wait for compaction to free disk space before assuming that it cannot.
         const MAX_COMPACTION_WAIT: Duration = Duration::from_secs(10);

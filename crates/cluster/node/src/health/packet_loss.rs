@@ -1,8 +1,8 @@
 //! Detects whether this node's large packets are being lost, as happens with a misconfigured MTU.
 //!
 //! ```text
-//!  entries not acknowledged, or heartbeats not answered ─▶ a small and a large request to each peer
-//!                                  only small ones arrive ─▶ unfit to lead, until large ones arrive again
+//!  entries or heartbeats go unacknowledged ─▶ probe peers with a small and a large request
+//!      ─▶ if only the small requests arrive, this node may not lead until large ones arrive again
 //! ```
 //!
 //! Such a node looks healthy to Raft. Without this check, it would be given leadership of its

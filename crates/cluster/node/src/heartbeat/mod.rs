@@ -2,8 +2,8 @@
 //! learns the cluster's state from their responses.
 //!
 //! ```text
-//!  node ── run, addresses, epoch, shards that it leads ──▶ each voter of the meta group
-//!       ◀── newer topology, leaders, which nodes answer ───
+//!  node ─── process id, addresses, topology epoch, led shards ──▶ each voter of the meta group
+//!       ◀── newer topology, shard leaders, node reachability ────
 //! ```
 //!
 //! Each of these few voters therefore knows the state of every node and can take over as leader

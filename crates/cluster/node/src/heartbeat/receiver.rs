@@ -181,8 +181,8 @@ fn peer_addresses(service: &HeartbeatService, known: &KnownClusterState) -> Vec<
     seen.map(|(node, heartbeat)| (node.0, heartbeat.peer.clone())).collect()
 }
 
-/// Adopts the peer addresses reported by `from`, except for nodes that this node hears from
-/// directly.
+/// Adopts the peer addresses that another node has reported, except for nodes that this node hears
+/// from directly.
 fn record_peer_addresses(service: &HeartbeatService, from: NodeId, places: Vec<(u64, String)>) {
     let known = service.knowledge.lock();
     for (node, address) in places.into_iter().map(|(node, address)| (NodeId(node), address)) {

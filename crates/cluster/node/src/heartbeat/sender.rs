@@ -35,8 +35,8 @@ const HEARTBEAT_INTERVAL_MOVING: Timeout = Timeout::from_millis(100);
 const MAX_INTERVAL: Duration = Duration::from_millis(750);
 /// How long to delay an on-demand heartbeat, so that several triggers are coalesced into one.
 const COALESCING_DELAY: Duration = Duration::from_millis(10);
-/// How long to delay an on-demand heartbeat for each Raft group. The delay grows with the number of
-/// groups, so that collecting reports from many groups does not hold up their elections.
+/// An on-demand heartbeat is delayed by at least this duration multiplied by the number of Raft
+/// groups. Collecting reports from many groups too often would hold up their elections.
 const COALESCING_DELAY_PER_GROUP: Duration = Duration::from_micros(200);
 /// Timeout for the final heartbeat that a node sends during shutdown.
 const FINAL_HEARTBEAT_TIMEOUT: Timeout = Timeout::from_millis(300);

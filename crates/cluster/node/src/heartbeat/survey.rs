@@ -57,8 +57,8 @@ impl LocalGroupReports {
             && self.own_keys == newer.own_keys
     }
 
-    /// Adds the group reports to a heartbeat, unless the last response from `to` confirmed that it
-    /// already has them.
+    /// Adds the Raft group reports to a heartbeat, unless the recipient's last response confirmed
+    /// that it already has them.
     pub fn attach_reports(&self, heartbeat: Heartbeat, to: NodeId) -> Heartbeat {
         match self.delivered.lock().remove(&to) {
             Some(number) => Heartbeat { led_as_in: Some(number), ..heartbeat },
@@ -66,8 +66,8 @@ impl LocalGroupReports {
         }
     }
 
-    /// Records whether `from` has confirmed receiving the group reports, which were sent in
-    /// heartbeat number `heartbeat_number`.
+    /// Records whether the responding node has confirmed receiving the Raft group reports.
+    /// `heartbeat_number` identifies the heartbeat that carried them.
     pub fn record_response(
         &self,
         from: NodeId,
@@ -80,8 +80,9 @@ impl LocalGroupReports {
     }
 }
 
-/// Returns the sequence number of the heartbeat that contains the Raft group reports that apply to
-/// `heartbeat`. This is either `heartbeat` itself or an earlier heartbeat that it refers to.
+/// Returns the sequence number of the last heartbeat in which the sender included its Raft group
+/// reports. This is the number of `heartbeat` itself, unless it omits the reports because they have
+/// not changed.
 pub(super) fn last_report_sequence(heartbeat: &Heartbeat) -> u64 {
     heartbeat.led_as_in.unwrap_or(heartbeat.number)
 }

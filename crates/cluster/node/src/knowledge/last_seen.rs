@@ -5,9 +5,9 @@
 //! was copied. The two cases are distinguished by whether the old process keeps sending heartbeats:
 //!
 //! ```text
-//!  process A, A, A ──▶ process B: a restart, or a copied directory?
-//!                        ├─ A is silent from now on ─▶ B is the node
-//!                        └─ A continues             ─▶ B must exit: A was first
+//!  heartbeats arrive from process A, and then from process B
+//!      ├─ A stops sending ─▶ the node has restarted, so B is accepted
+//!      └─ A keeps sending ─▶ B runs on a copied directory and must exit
 //! ```
 //!
 //! # Invariants
@@ -85,7 +85,7 @@ pub enum HeartbeatOutcome {
 }
 
 impl HeartbeatTracker {
-    /// Records a heartbeat. A node that is silent for `gap` counts as offline.
+    /// Records a heartbeat. `gap` is how long a node may be silent before it counts as offline.
     pub fn record_heartbeat(
         &mut self,
         node: NodeId,
@@ -233,7 +233,7 @@ impl HeartbeatTracker {
         self.reachability(node, now, timeout) == Reachability::Reachable
     }
 
-    /// Returns the last heartbeat of `node` if it arrived within the last `gap`.
+    /// Returns the last heartbeat of `node` if it is recent. `gap` is its maximum age.
     pub fn recent_heartbeat(
         &self,
         node: NodeId,

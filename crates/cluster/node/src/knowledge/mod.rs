@@ -1,9 +1,9 @@
 //! A node's local knowledge of the state of its cluster.
 //!
 //! ```text
-//!   topology, in the meta group ─▶ ┌───────────────────┐ ─▶ views: for clients
+//!   topology, in the meta group ─▶ ┌───────────────────┐ ─▶ views for routing clients
 //!   heartbeats of other nodes ───▶ │ KnownClusterState │ ─▶ shards/replicas: groups to create or drop
-//!   elections of groups here ────▶ └───────────────────┘ ─▶ placement/reconciler, on the meta leader
+//!   elections in local groups ───▶ └───────────────────┘ ─▶ placement/reconciler, on the meta leader
 //! ```
 //!
 //! | file | what |

@@ -2,8 +2,8 @@
 //! to their node.
 //!
 //! ```text
-//!  reports of leaders ─▶ has the copy changed? ─ no, for 30 s ─▶ its move ends, and the node gets
-//!                                                                no copies for a minute
+//!  the leader's reports show no progress for 30 s ─▶ the replica move is cancelled
+//!      ─▶ the destination node is assigned no new replicas for a minute
 //! ```
 //!
 //! Without this, the move would remain pending forever. Because a shard can only have one move at a

@@ -5,8 +5,8 @@
 //! the *far* deadlines, only the earliest is kept, and each pass of the expiry sweep recomputes it.
 //!
 //! ```text
-//!  writes ────┐             ┌─ near: its second, by range of slots
-//!  the sweep ─┴─▶ deadline ─┴─ far:  only the earliest of all, found again by each pass
+//!  writes ───────┐             ┌─ near: recorded per slot range and second
+//!  expiry sweep ─┴─▶ deadline ─┴─ far:  only the earliest is recorded
 //! ```
 //!
 //! The tracking is conservative, so it may report a deadline too early or spuriously but never
@@ -60,8 +60,8 @@ struct Known {
 #[derive(Debug, PartialEq, Eq)]
 pub struct ExpiringShards {
     pub shards: BTreeSet<ShardId>,
-    /// The time up to which no key expires in any shard outside `shards`, or `None` if `shards`
-    /// contains all shards.
+    /// For the shards that are not listed in `shards`, the time up to which none of their keys
+    /// expires. This is `None` if all shards are listed.
     pub others_until: Option<UnixMillis>,
 }
 
@@ -138,9 +138,9 @@ impl ExpiryDeadlines {
         // Read the earliest distant deadline before the near ones. An approaching deadline is added
         // to the near set before it stops counting as distant, so this order cannot miss any.
         known.until = self.reports.earliest_far().saturating_sub(1).min(valid_until.0);
-        // If there is only one shard, treat all deadlines as distant rather than near. A single
-        // shard always writes time marks anyway, and writers can report distant deadlines without
-        // taking a lock.
+        // Track near deadlines individually only if there are several shards. This tracking lets
+        // idle shards skip replicating their expiry timestamp, but a single shard always replicates
+        // it. Without the tracking, writers can report deadlines without taking a lock.
         let map = self.shards.slots().shard_map();
         let has_several =
             map.is_some_and(|map| map.slot_range_count(ShardId(1)) < map.max_shards().get());
@@ -182,8 +182,7 @@ impl ExpiryDeadlines {
         ExpiringShards { shards, others_until: Some(UnixMillis(known.until)) }
     }
 
-    /// Returns the latest time for which it is known that no key of `shard` expires between
-    /// `time_mark` and that time.
+    /// Returns a lower bound for the next time after `time_mark` at which a key of `shard` expires.
     pub fn next_expiry_lower_bound(&self, shard: ShardId, time_mark: UnixMillis) -> UnixMillis {
         // If one shard holds all slots, return its time mark unchanged. A replicated server does
         // not track which slot ranges its commands access, and with only one shard the time mark is

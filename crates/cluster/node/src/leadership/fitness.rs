@@ -2,8 +2,8 @@
 //! uses this check.
 //!
 //! ```text
-//!  balance, drain, operator ─▶ reconciler ─▶ order ─┐
-//!  the leader stops, or cannot answer ─▶ successor ─┴─▶ transfer_leadership ─▶ asks the target ─▶ fit? ─▶ Raft
+//!  the reconciler orders a transfer ─────────┐
+//!  the leader is stopping or cannot serve ───┴─▶ check the target's health ─▶ Raft transfer
 //! ```
 //!
 //! The leader of the meta group decides based on the latest heartbeats, which may be a few seconds

@@ -2,9 +2,9 @@
 //! serves.
 //!
 //! ```text
-//!  elected ─▶ take over (`time_marks.rs`) ─▶ answers
-//!                  │ a record that it needs is corrupt here
-//!                  └─▶ another node leads, and the record is repaired (`repair/`)
+//!  elected ─▶ take over (`time_marks.rs`) ─▶ serve requests
+//!                  │ a required record is corrupt on this node
+//!                  └─▶ transfer leadership, and repair the record (`repair/`)
 //! ```
 
 use std::collections::BTreeSet;

@@ -2,9 +2,9 @@
 //! regardless of the new leader's clock.
 //!
 //! ```text
-//!  clock of the leader ──now──────▶ mark, in the shard's log
-//!                        shown as expired up to here at most
-//!  clock of the next leader:        ├─▶ starts at the mark, or later
+//!                                       time mark, stored in the shard's log
+//!  current leader:  ── may expire keys ────▶│
+//!  next leader:                             ├─▶ clock starts at the mark or later
 //! ```
 //!
 //! A leader expires keys according to its own clock, but never beyond the shard's *time mark*. The
@@ -168,9 +168,10 @@ impl ExpiryTimeMarks {
     /// meantime. The next leader's clock starts at the mark, so transferring leadership any sooner
     /// would make keys expire early.
     pub async fn wait_until_mark_reached(&self, shard: ShardId) -> FrozenTimeMarkGuard<'_> {
-        // Unlike a failover, a transfer lets the next leader start without waiting for an election
-        // timeout. The time mark of an idle shard must therefore be advanced first, so that it also
-        // covers the expiry of a key that has only just been written.
+        // Advance the time mark (the replicated expiry timestamp) of an idle shard before the
+        // transfer, so that it covers a key that was just written and expires soon. In a failover,
+        // the election timeout provides this margin, but after a transfer the next leader starts
+        // immediately.
         let is_idle = self.mark_or_none(shard) < self.ahead(Duration::ZERO);
         if is_idle && self.store.may_have_expiring_keys() && self.shards.get(shard).is_ready() {
             let next = self.store.now().max(self.ahead(self.timing.scale(MIN_LEAD)));
@@ -395,7 +396,8 @@ impl ExpiryTimeMarks {
         self.store.clock().set_ceiling(earliest.into_iter().chain(others_until).min());
     }
 
-    /// Returns the time up to which the shard's time mark allows the clock to advance.
+    /// Returns how far the expiry clock may advance before the shard must replicate a new timestamp
+    /// (its time mark).
     fn covered(&self, shard: ShardId) -> UnixMillis {
         let mark = self.mark_or_none(shard);
         if self.leaving().contains(&shard) {

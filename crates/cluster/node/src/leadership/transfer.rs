@@ -1,8 +1,11 @@
 //! Transfers leadership to another node without causing errors for clients.
 //!
 //! ```text
-//!  wait for the time mark ─▶ close the shard's queue ─▶ writes in flight are committed ─▶ the other node leads ─▶ open: MOVED
-//!                              new writes wait                                              until here, this node answers reads
+//!  1. Wait until the clock reaches the shard's replicated expiry timestamp (`time_marks.rs`).
+//!  2. Close the shard's queue, so that new writes wait. Reads are still served.
+//!  3. Wait until the writes in flight have committed.
+//!  4. Transfer leadership.
+//!  5. Reopen the queue. The waiting writes are redirected with MOVED.
 //! ```
 //!
 //! # Invariant

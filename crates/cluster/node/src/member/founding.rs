@@ -2,8 +2,8 @@
 //! already contains.
 //!
 //! ```text
-//!  groups with this node as the only voter ─▶ each log is purged at its beginning
-//!      ─▶ the topology is written ─▶ the identity file says *member*
+//!  create the groups with this node as the only voter ─▶ purge the start of each log
+//!      ─▶ write the topology ─▶ mark the node as a member in the identity file
 //! ```
 //!
 //! The existing keys are not in any Raft log, so the start of each log is purged. This forces every

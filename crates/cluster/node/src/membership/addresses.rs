@@ -15,8 +15,8 @@
 //! | the topology has this address | the node returns to where it was |
 //! | an operator has confirmed the address | `aryavarth cluster set-address` |
 //! | the registered host name of the node resolves to it | a pod is recreated with another IP address |
-//! | the member's own `join` setting leads to it | containers or machines with stable names |
-//! | the member has moved too, and has found no node that stayed | the whole cluster restarts elsewhere |
+//! | the member's own `join` setting resolves to the address | containers or machines with stable names |
+//! | the member has moved too, and has found no node at its old address | the whole cluster restarts elsewhere |
 //!
 //! Once the voters of the meta group accept the process, its heartbeats arrive, and the reconciler
 //! writes the new address to the topology, from which all other nodes learn it.
@@ -147,9 +147,9 @@ impl PeerAddressValidator {
                 running_at: self.context.options.peer.to_string(),
             });
         }
-        // If a removed node claims that its address is unchanged, trust it, because the topology no
-        // longer has an address to compare with. Accepting this claim cannot displace a current
-        // member.
+        // Trust a removed node that claims that its address is unchanged, because the topology no
+        // longer has an address to compare with. This is safe because no current member uses the
+        // removed node's id.
         let has_stayed = is_removed(&topology, node) && !claim.has_moved;
         let has_evidence = has_stayed || self.has_evidence(&topology, node, claim.peer).await;
         if has_evidence && self.bind(node, claim.peer) {
@@ -286,9 +286,9 @@ impl PeerAddressValidator {
         let known_addresses = [bound.clone(), registered.map(|it| it.peer.to_string())];
         let contacts = {
             let state = self.state.lock();
-            // Check whether the node is still known only by an old address. If it has a new one,
-            // another member has already located it. Compare against the old addresses of all
-            // nodes, not just its own, because the topology swaps the addresses of two nodes when
+            // Check whether we are still waiting to learn this node's new address. That is the case
+            // if its recorded address dates from before the cluster moved. Compare with the old
+            // addresses of all nodes, because the topology swaps the addresses of two nodes when
             // one takes over the other's address.
             let is_awaited = state.awaited.contains(&node)
                 && state.old_addresses.values().any(|old| bound.as_ref() == Some(old));

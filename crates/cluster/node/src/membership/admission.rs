@@ -2,10 +2,10 @@
 //! to the leader of the meta group, which decides on it.
 //!
 //! ```text
-//!  new node ─▶ any member ─▶ the leader of the meta group ─┬─ it must accept a connection of this leader
-//!                                                          ├─ it replaces a corrupt node: that one is removed,
-//!                                                          │  if every shard can do without it
-//!                                                          └─ AddNode, once for each incarnation
+//!  new node ─▶ any member ─▶ leader of the meta group:
+//!      1. Check that the new node accepts connections.
+//!      2. If it replaces a corrupt node, remove that node once no shard depends on it.
+//!      3. Commit AddNode, unless this data directory has already been admitted.
 //! ```
 //!
 //! # Invariants

@@ -10,7 +10,7 @@
 //! | the node itself answers at its old address | the process exits |
 //! | a member accepts the process | it starts |
 //! | the node was removed | the process exits |
-//! | members answer, but none has evidence | it waits, and logs the command that confirms the address |
+//! | members respond, but none can verify the address | it waits, and logs the command that confirms the address |
 //! | no member answers | it starts, because the whole cluster may have moved |
 //!
 //! A final or lasting objection leaves a mark in the directory, which is removed when a member

@@ -36,8 +36,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// `LAST_INTERVAL`.
 const FIRST_INTERVAL: Duration = Duration::from_millis(10);
 const LAST_INTERVAL: Duration = Duration::from_millis(500);
-/// A warning is logged once shutdown has waited this long for the other replicas. From then on, an
-/// election or a loss of contact ends the wait only if it lasts longer than this.
+/// How long shutdown waits for the other replicas before it logs a warning. This is also how long
+/// it keeps waiting during an election or a loss of contact with those replicas.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
 
 /// Whether the other replicas of a shard can form a quorum without this node.

@@ -2,9 +2,9 @@
 //! to bootstrap a cluster.
 //!
 //! ```text
-//!  asks the listed nodes in turn ─ admitted ─────────────────────────────────────────▶ joins
-//!     │ CLUSTER INIT                   ▲ refused
-//!     └─▶ announces that it founds ─▶ asks all listed nodes ─ all wait, none founds ─▶ founds
+//!  send join requests to the listed nodes ─ admitted ─▶ join the cluster
+//!     │ CLUSTER INIT               ▲ rejected
+//!     └─▶ announce the intent ─▶ query all listed nodes ─ all are merely waiting ─▶ bootstrap
 //! ```
 //!
 //! # Invariant

@@ -647,11 +647,11 @@ pub enum AdminRequest {
     RemoveForced(u64),
     /// Removes a node that is permanently offline.
     RemoveLost(u64),
-    /// Makes node `to` the leader of `shard`. If `shard` is `None`, this applies to every shard
-    /// that has a replica on that node.
+    /// Transfers the leadership of a shard to the given node. If `shard` is `None`, this applies to
+    /// every shard that has a replica on that node.
     Transfer { shard: Option<u16>, to: u64 },
-    /// Transfers the leadership of a shard from node `from` to any eligible voter, and unpins the
-    /// leader.
+    /// Transfers the leadership of a shard from the given node to any eligible voter, and unpins
+    /// the leader.
     Failover { shard: u16, from: u64 },
     /// Unpins all leaders, so that the reconciler can balance them again.
     Rebalance,

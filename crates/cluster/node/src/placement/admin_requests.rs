@@ -119,7 +119,8 @@ pub(crate) async fn execute_admin_request(
     }
 }
 
-/// Transfers the leadership of a shard to node `to`, and pins it there until the next rebalance.
+/// Transfers the leadership of a shard to the given node, and pins it there until the next
+/// rebalance.
 async fn pin_leader(
     service: &Arc<PlacementService>,
     topology: &Topology,
@@ -133,7 +134,7 @@ async fn pin_leader(
     transfer_and_wait(service, shard, to).await
 }
 
-/// Orders a leadership transfer, and waits until node `to` leads the shard.
+/// Orders a leadership transfer, and waits until the target node leads the shard.
 async fn transfer_and_wait(
     service: &Arc<PlacementService>,
     shard: ShardId,
@@ -143,9 +144,9 @@ async fn transfer_and_wait(
     loop {
         let leader = service.knowledge.lock().leaders.get(&shard).copied();
         let (term, leader) = leader.ok_or(NodeError::NoLeader)?;
-        // Request the transfer even if `to` is already the leader. An earlier request may still be
-        // moving leadership away from `to`, and in that case this request is rejected instead of
-        // wrongly reporting success.
+        // Request the transfer even if the target is already the leader. An earlier request may
+        // still be moving leadership away from the target. In that case, this request is rejected
+        // instead of wrongly reporting success.
         let action = PlacementAction::Transfer { shard: shard.0, to: to.0 };
         match reconciler::send_order(service, leader, term, None, action).await {
             Ok(()) => return Ok(()),

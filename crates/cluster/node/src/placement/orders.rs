@@ -5,8 +5,8 @@
 //!
 //! ```text
 //!  order: sent in meta term 4, for shard term 9 and the membership of entry 120
-//!    └─ the meta term is outdated           ─▶ refused: the sender was deposed
-//!    └─ the shard term or membership differ ─▶ refused: the decision is outdated
+//!    └─ the meta term is outdated           ─▶ rejected: the sender is no longer leader
+//!    └─ the shard term or membership differ ─▶ rejected: the decision is outdated
 //! ```
 //!
 //! A delayed or duplicated order therefore has no effect. Once started, an order runs to completion

@@ -6,9 +6,9 @@
 //! order to the shard's leader and runs in the background.
 //!
 //! ```text
-//!  heartbeats ─▶ observed ─▶ next_step ─┬─ Log(change) ─▶ the meta group, waited for
-//!                  ▲                    └─ an order ────▶ the leader of that shard; other shards do not wait
-//!                  └── without shards that have an order in progress, or whose last order failed
+//!  heartbeats ─▶ observed state ─▶ next_step ─┬─ topology change ─▶ meta group (synchronous)
+//!                  │                          └─ order ───────────▶ shard leader (asynchronous)
+//!                  └ omits shards with an order that is in progress or has just failed
 //! ```
 //!
 //! The reconciler has no durable state. It only remembers which shards to skip for now and recent
@@ -48,8 +48,8 @@ use crate::timeouts::{FAILURE_TIMEOUT, MAJORITY_TIMEOUT, QUICK_REQUEST_TIMEOUT};
 const INTERVAL: Duration = Duration::from_millis(200);
 /// Minimum interval between reconciliation passes.
 const MIN_INTERVAL: Duration = Duration::from_millis(20);
-/// If its inputs have not changed, the reconciler waits this long for each Raft group before it
-/// runs another pass.
+/// The pause between reconciler passes while nothing changes is this duration multiplied by the
+/// number of Raft groups, up to the usage sampling interval.
 const PAUSE_PER_GROUP: Duration = Duration::from_millis(10);
 /// How long the reconciler skips a shard after one of its steps has failed.
 const FAILED_STEP_BACKOFF: Duration = Duration::from_secs(2);

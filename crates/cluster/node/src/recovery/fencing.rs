@@ -5,9 +5,9 @@
 //! nodes' addresses.
 //!
 //! ```text
-//!  a few of the survivors ─── notice ──▶ each address of a lost node
-//!                                          ├─ it knows further nodes: it names them, and waits for the next notice
-//!                                          └─ it notes its own exclusion on its disk, and ends
+//!  surviving node ── notice ──▶ lost node
+//!      ├─ if the lost node knows further addresses, it reports them and awaits the next notice
+//!      └─ otherwise, it records its exclusion on disk and shuts down
 //! ```
 //!
 //! # Invariants

@@ -316,8 +316,9 @@ fn restart_groups(
             base: EntryId::new(order.base.0, order.base.1),
             member: (node, address),
             later: order.later.into_iter().map(ShardId).collect(),
-            // Every shard in a fork has its own replica, so no shard needs to inherit keys from
-            // this one. As a result, no group is left waiting for a lost node.
+            // In a fork, every shard has its own replica, so none needs to be recreated from the
+            // keys of its parent shard. The `lost` field only applies to such shards, so its value
+            // is a placeholder.
             heirs: BTreeSet::new(),
             lost: topology.next_node_id(),
             effects,

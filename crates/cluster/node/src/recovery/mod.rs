@@ -7,8 +7,8 @@
 //! node can run the recovery, and no leader is required.
 //!
 //! ```text
-//!  ask all nodes ─▶ plan ─▶ the operator confirms ─▶ all survivors exclude the lost nodes
-//!       ─▶ the topology removes them ─▶ each group gets one member ─▶ the reconciler adds copies
+//!  query all nodes ─▶ plan ─▶ the operator confirms ─▶ all survivors exclude the lost nodes
+//!      ─▶ remove them from the topology ─▶ restart groups with one member ─▶ add new replicas
 //! ```
 //!
 //! | file | purpose |

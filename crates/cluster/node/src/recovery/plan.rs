@@ -99,11 +99,12 @@ impl RecoveryPlan {
         whole.max_by_key(|(node, it)| (it.last, !self.survivors[node].is_corrupt, Reverse(*node)))
     }
 
-    /// Returns the replica to recover from, which is normally the most up to date.
+    /// Returns the replica to recover from, which is normally the one with the newest log.
     ///
-    /// That replica may be inconsistent if it was installed from a snapshot, because its data can
-    /// then partly reflect N later entries that are not in its log yet. In that case a consistent
-    /// replica is preferred, unless it is more than N entries behind or has missed a split.
+    /// That replica may be inconsistent if it has just installed a snapshot, because its data may
+    /// contain some of the writes of entries that are not in its log yet. A consistent replica is
+    /// then preferred, provided that it knows the same splits and is not too far behind. The
+    /// allowed lag is the number of entries by which the snapshot's data is ahead of the log.
     fn best(&self, shard: u16) -> Option<(u64, &SurvivingReplica)> {
         let (node, newest) = self.newest(shard)?;
         let Some(horizon) = newest.horizon else { return Some((node, newest)) };

@@ -4,7 +4,7 @@
 //! as of that entry. Where the digests differ, the replicas list the keys and vote on each one.
 //!
 //! ```text
-//!  a mark in the log ─▶ digests at that entry ─ differ ─▶ keys of these buckets ─▶ vote on each (`rewrite.rs`)
+//!  marker entry ─▶ digests ─▶ list the keys of differing buckets ─▶ vote on each (`rewrite.rs`)
 //! ```
 //!
 //! Digests only identify candidate keys. Because the vote makes the decision, a wrong digest can
@@ -50,8 +50,8 @@ const PART_BYTES: u64 = 256 << 20;
 pub(crate) struct ReplicaComparer {
     service: Arc<RepairService>,
     period: Option<Duration>,
-    /// The time slot up to which each shard's replicas have been compared. A scrub period is
-    /// divided into [`ShardFraction::WHOLE`] time slots.
+    /// The progress of the periodic replica comparison for each shard. It is counted in time slots,
+    /// of which each scrub period has [`ShardFraction::WHOLE`].
     turns: BTreeMap<ShardId, u64>,
     /// Shards whose next comparison is postponed until the given time, or until their divergence
     /// state changes.
@@ -188,8 +188,9 @@ impl ReplicaComparer {
             };
         }
         if known == ReplicaDivergence::Odd && shard != META_GROUP {
-            // The write path may have cached records from the divergent data. It must be reset
-            // before the replica serves again, which is possible only while it is idle.
+            // Reset the write path's cache before the replica serves again, because it may hold
+            // records from before the repair. The cache can only be reset while no writes are in
+            // flight.
             if !service.context.host.is_quiet(shard) {
                 return Err(retryable_error("the replica still has writes in flight"));
             }

@@ -5,10 +5,9 @@
 //! correct records. If a corrupt record cannot be repaired this way, the whole node is replaced.
 //!
 //! ```text
-//!  the scrub, or any read ─▶ corrupt place ─▶ its key ─┐
-//!                                  │                   ├─▶ the voters read the key ─▶ the leader writes it again
-//!  digests differ ─────────────────│────────▶ keys ────┘
-//!                                  └ no node knows the key, or the device cannot read ─▶ the node is replaced
+//!  digests differ ─▶ list the keys ─────┐
+//!  corrupt record ─▶ identify its key ──┴─▶ the voters read the key ─▶ the leader rewrites it
+//!        └─ the key cannot be identified, or the disk is unreadable ─▶ replace the node
 //! ```
 //!
 //! A repair is an ordinary write, so it is ordered with the other writes to the key and committed

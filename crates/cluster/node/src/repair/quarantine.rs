@@ -2,10 +2,11 @@
 //! does not read them and fail.
 //!
 //! ```text
-//!  scrub: no live record there ────────────┐
-//!  repaired, and overwritten before ───────┼─▶ purge the Raft entries there ─▶ write a checkpoint: it has the rest
-//!  a hidden key: the index still has it ───┘
-//!  an entry that is not applied yet ───────▶ it never can be: the node asks to be replaced (`replacement_request.rs`)
+//!  contents of the corrupt region          action
+//!  no live record ─────────────────────┐
+//!  a record that was since rewritten ──┼─▶ purge the region's Raft entries, write a checkpoint
+//!  an indexed record with unknown key ─┘
+//!  an unapplied Raft entry ──────────────▶ replace the node (`replacement_request.rs`)
 //! ```
 //!
 //! A follower that still needs the purged Raft entries receives a snapshot instead.

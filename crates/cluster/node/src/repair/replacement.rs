@@ -2,9 +2,10 @@
 //! rejoins as a new, empty node that receives its data from the others.
 //!
 //! ```text
-//!  member ─▶ replacing ─ a member removes the old node, and admits the new one
-//!               │            └─ not now: ask again; refused: the node stays what it was
-//!               └─▶ the store is moved aside ─▶ member with a new id and an empty store
+//!  mark the directory as *replacing* ─▶ ask the cluster to replace the old node with a new one
+//!      ├─ postponed ─▶ ask again
+//!      ├─ rejected ──▶ keep the old identity
+//!      └─ approved ──▶ move the store aside ─▶ start with a new id and an empty store
 //! ```
 //!
 //! # Invariants

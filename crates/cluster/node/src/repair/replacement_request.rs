@@ -4,10 +4,9 @@
 //! several nodes are affected, they leave one at a time.
 //!
 //! ```text
-//!  corruption hides a key ─▶ noted in the identity file ─▶ may I leave? ─ not yet ─▶ serves on, and asks again
-//!                                                              │ yes: in the log of the meta group
-//!                                                              ▼
-//!                                      identity file: replacing ─▶ ends ─▶ replaced at its next start
+//!  a key is unreadable ─▶ record this in the identity file ─▶ request permission to leave
+//!      ├─ postponed ─▶ keep serving, and ask again
+//!      └─ approved ──▶ mark the directory as *replacing* ─▶ exit ─▶ replaced at the next startup
 //! ```
 //!
 //! While it waits, the node transfers its leaderships to intact nodes where possible. A leader

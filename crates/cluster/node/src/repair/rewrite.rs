@@ -4,8 +4,8 @@
 //! concurrent write.
 //!
 //! ```text
-//!  leader: watch the keys ─▶ each voter reads them ─▶ verdict for each ─▶ notify the outvoted ─▶ propose
-//!                                                     a key written concurrently needs no repair
+//!  watch the keys ─▶ collect each voter's records ─▶ choose the correct record for each key
+//!      ─▶ notify the voters that differ ─▶ rewrite the keys that were not written concurrently
 //! ```
 //!
 //! The leader's own record carries no extra weight, because it may be the corrupt one.

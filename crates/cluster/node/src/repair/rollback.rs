@@ -7,9 +7,9 @@
 //! have been rolled back.
 //!
 //! ```text
-//!  node 3 ── heartbeat: my log is synced up to 9000 ──▶ the voters of the meta group: in memory, and in a file
-//!  node 3 starts: its log ends at 7000 ── how far was it? ──▶ 9000: the disk was rolled back
-//!                                                              └─▶ replaced by a new node, or ends
+//!  node 3 reports that its log is synced up to 9000 ─▶ the meta group's voters save this position
+//!  node 3 restarts with a log that ends at 7000 ─────▶ the voters report the position 9000
+//!      ─▶ node 3 detects the rollback, and is replaced or shuts down
 //! ```
 //!
 //! # Invariants
@@ -75,8 +75,8 @@ pub(crate) struct LogPositions {
 /// The synced log positions reported by the processes of one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct NodePositions {
-    /// The position reported by the node's process that the failure detector currently accepts, and
-    /// by the processes that ran before it.
+    /// The synced log position of the node's current and earlier processes. A process becomes
+    /// current once the failure detector has accepted it as this node.
     #[serde(flatten)]
     accepted: LogPosition,
     /// The position reported by the node's newer processes, which started after a restart and which
@@ -90,9 +90,9 @@ struct LogPosition {
     /// The id of the most recent process known to have run as the tracked node. That process may
     /// keep running while the local node restarts.
     run: u64,
-    /// The sequence number up to which process `run` has synced its log.
+    /// The sequence number up to which the node's most recent process has synced its log.
     synced: u64,
-    /// The highest sequence number synced by any process that preceded `run`.
+    /// The highest sequence number that the node had synced before its most recent process started.
     before: u64,
 }
 
@@ -178,8 +178,8 @@ impl LogPositions {
         }
     }
 
-    /// Returns the highest sequence number that `node` had synced before its process `run_id`
-    /// started.
+    /// Returns the highest sequence number that `node` had synced before it restarted. `run_id`
+    /// identifies the process that started at that restart.
     pub fn last_synced_before_restart(&self, node: NodeId, run_id: u64) -> u64 {
         self.nodes.get(&node).copied().unwrap_or_default().before(run_id)
     }

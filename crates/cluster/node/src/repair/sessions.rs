@@ -2,8 +2,8 @@
 //! node scans in short steps to compare replicas or to search for keys.
 //!
 //! ```text
-//!  Compare ─▶ the mark is applied ─┬─▶ snapshot ─▶ Step … Step ─▶ Findings ─▶ End, or no request for long
-//!  Search ─────────────────────────┘                ▲── next pass ───┘
+//!  Compare ─▶ marker entry applied ─┬─▶ snapshot ─▶ Step … Step ─▶ Findings ─▶ End or timeout
+//!  Search ──────────────────────────┘                ▲── next pass ───┘
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};

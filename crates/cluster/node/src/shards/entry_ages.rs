@@ -23,7 +23,8 @@ type Applied = BTreeMap<ShardId, EntryIndex>;
 pub(super) struct EntryAgeTracker {
     old: Applied,
     marked: Applied,
-    /// Total number of bytes that the store had appended when `marked` was recorded.
+    /// Total number of bytes that the store had appended when the groups' applied indexes were last
+    /// recorded.
     marked_at: u64,
 }
 

@@ -4,8 +4,8 @@
 //! that entry:
 //!
 //! ```text
-//!  here:    t ─ ask the leader ─▶ entry i ─▶ applied here ─▶ as fresh as at t
-//!  leader:          a majority confirms that it leads; everything acknowledged is in i or before
+//!  follower:  ask at time t ─┐                      ┌─▶ apply up to i ─▶ up to date as of t
+//!  leader:                   └─▶ confirm leadership ┘ index i covers all acknowledged writes
 //! ```
 //!
 //! The staleness of any later read is therefore at most the time since `t`, as measured by the

@@ -4,9 +4,9 @@
 //! entries that other members have missed, plus a short tail of recent ones.
 //!
 //! ```text
-//!      purged     goal                              applied     last
-//!  … gone ─┤ can go ├─ missed by a member ─┼─ the tail ─┤─────────┤
-//!                   └──── at most `raft-log-keep` ──────┘
+//!       purged    purge target                               applied    last
+//!  … ──────┤ purgeable ├─ missed by a member ─┼─ recent tail ─┤─────────┤
+//!                      └────── at most `raft-log-keep` ───────┘
 //! ```
 //!
 //! `missed_entries.rs` limits the missed entries. Regardless of those limits, a leader retains up
@@ -47,8 +47,8 @@ const INTERVAL: Duration = Duration::from_secs(3);
 /// Purge interval when the disk is nearly full. It is short because writes may be waiting for
 /// compaction, which in turn waits for the purge.
 const SHORT_INTERVAL: Duration = Duration::from_millis(100);
-/// When the disk is full and stale data exceeds `1 / STALE_BYTES_DIVISOR` of the log, recent Raft
-/// entries are purged instead of being kept for lagging followers.
+/// On a full disk, recent Raft entries are no longer kept for lagging followers once more than 1/64
+/// of the log's bytes are stale. This is the denominator of that fraction.
 const STALE_BYTES_DIVISOR: u64 = 64;
 /// How long a follower may be unresponsive before the leader stops retaining an extended log tail
 /// for it.
@@ -68,8 +68,8 @@ const TAIL: u64 = 1_000;
 /// logged since the entry. If the node has less live data than this, the size of the live data is
 /// the limit instead.
 const MAX_RETAINED_BYTES: u64 = 1 << 30;
-/// A Raft entry may be retained as long as it lies within the newest `1 / RETAINED_LOG_DIVISOR` of
-/// the node's log. For a large log, this can allow more than `MAX_RETAINED_BYTES`.
+/// The denominator of the fraction of the log, by bytes, in which Raft entries may be retained. A
+/// large log may keep the entries in its newest eighth, even if that exceeds `MAX_RETAINED_BYTES`.
 const RETAINED_LOG_DIVISOR: u64 = 8;
 
 /// Members that received a snapshot and still lack entries after it.
@@ -252,8 +252,9 @@ impl LogPurger {
     }
 }
 
-/// Lowers the purge target `goal` so that the entries from `first_kept` onwards stay in the log.
-/// `most` is the maximum number of applied entries that may be retained for this reason.
+/// Lowers a purge target so that entries that other members need stay in the log. `goal` is the
+/// last index that would otherwise be purged, `first_kept` is the first needed index, and `most`
+/// limits the number of applied entries to retain. Returns `None` if nothing is left to purge.
 fn limit_purge_target(
     first_kept: Option<EntryIndex>,
     goal: u64,
@@ -281,8 +282,8 @@ fn next(index: Option<u64>) -> u64 {
 }
 
 /// Returns the index up to which the log should be purged, or `None` if a purge is not worthwhile.
-/// Entries up to `old` are purged even if they are among the most recent entries, which are
-/// normally retained.
+/// `keep` is the number of recent entries that are normally retained. `old` is the index up to
+/// which entries are too old to be retained for that reason.
 fn goal(
     status: &GroupStatus,
     (keep, old): (u64, Option<EntryIndex>),

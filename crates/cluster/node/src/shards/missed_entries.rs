@@ -4,9 +4,9 @@
 //! | condition | what it protects |
 //! |---|---|
 //! | the entries are smaller than a snapshot of their shard | network bandwidth |
-//! | the node's log after them is smaller than snapshots of all its shards | disk space and startup time |
+//! | the log written since those entries is smaller than snapshots of all local shards | disk space and startup time |
 //! | that part of the log is also smaller than half the free space, and the disk is not full | the ability to write |
-//! | the positions of all entries fit in a fraction of the memory budget | the caches |
+//! | the in-memory index of all entries fits in a fraction of the memory budget | the caches |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,8 +22,9 @@ const MIN_SHARD_RETENTION_BYTES: u64 = 4 << 20;
 /// The assumed compression ratio of stored data. It is used to estimate the size of a snapshot,
 /// because snapshots and log entries hold the data uncompressed.
 const COMPRESSION: u64 = 3;
-/// The memory limit for the in-memory index of Raft entries is the memory budget divided by this
-/// value, clamped between `LEAST_MEMORY` and `MOST_MEMORY`.
+/// The in-memory index of Raft entries may use a quarter of the memory budget, and this is the
+/// denominator of that fraction. The resulting limit in bytes is clamped between `LEAST_MEMORY` and
+/// `MOST_MEMORY`.
 const MEMORY_PART: u64 = 4;
 const LEAST_MEMORY: u64 = 16 << 20;
 const MOST_MEMORY: u64 = 1 << 30;

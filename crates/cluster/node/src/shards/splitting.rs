@@ -4,9 +4,8 @@
 //! drains in-flight writes and blocks (bars) the shard before proposing it:
 //!
 //! ```text
-//!  close the shard's queue ─▶ writes in flight are committed ─▶ bar the shard ─▶ log the split ─▶ applied: slots move
-//!    new writes wait                                              reads wait, too                   ─▶ the old shard resumes
-//!                                                                                                   ─▶ the new one elects
+//!  pause new writes ─▶ wait for in-flight writes ─▶ block reads too ─▶ propose the split
+//!      ─▶ apply it, which moves the slots ─▶ the old shard resumes, the new one elects a leader
 //! ```
 //!
 //! While the outcome of the proposal is unknown, the leader must not append further entries, nor
@@ -163,8 +162,8 @@ impl ChildShardOpener {
     }
 }
 
-/// Splits the new shard `into` off the shard of `group`, which this node leads in `term`. Does
-/// nothing if the split has already happened.
+/// Splits a shard that this node leads in `term`. `into` is the id of the new shard. Does nothing
+/// if the split has already happened.
 ///
 /// # Errors
 /// Fails if the split could not start, or if its outcome is still unknown.
@@ -275,8 +274,8 @@ pub(crate) fn is_held_by_parent_replica(service: &ReplicaService, shard: ShardId
         .any(|here| here != shard && shards_stored_in_replica(service, here).any(|it| it == shard))
 }
 
-/// Returns the shards whose keys are stored in the local replica of shard `here`. These are `here`
-/// itself and any shard that may still be split off from it.
+/// Returns the shards whose keys are stored in the local replica of the given shard. These are the
+/// shard itself and any shard that may still be split off from it.
 pub(super) fn shards_stored_in_replica(
     service: &ReplicaService,
     here: ShardId,

@@ -30,8 +30,8 @@ use crate::tasks::run_blocking;
 
 /// Maximum interval between load measurements.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// After sampling records, the task pauses for this multiple of the time that sampling took, up to
-/// `LONGEST_PAUSE`.
+/// The ratio of the pause after sampling records to the time that the sampling took. The pause is
+/// capped at `LONGEST_PAUSE`.
 const PAUSE_FACTOR: u32 = 100;
 const LONGEST_PAUSE: Duration = Duration::from_secs(600);
 /// The margin of error reported with each measurement, in standard deviations.

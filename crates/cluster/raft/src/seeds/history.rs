@@ -48,7 +48,7 @@ impl History {
         }
     }
 
-    /// Records and validates that a node has committed all entries up to `up_to`.
+    /// Records and validates that a node has committed all entries up to the given one.
     pub fn record_commit(&mut self, nodes: &[Node], node: usize, up_to: EntryId) -> CheckResult {
         let own = &nodes[node];
         let entries = own.cached.entries_from(index_after(own.applied.last)).iter();

@@ -2,7 +2,7 @@
 //! other members.
 //!
 //! ```text
-//!  all its entries are applied ─▶ a later term ─▶ the log is reset, as after a snapshot, with the new members
+//!  apply all entries ─▶ move to a higher term ─▶ reset the log with the new membership
 //! ```
 //!
 //! The reset is a single atomic write, so a crash leaves either the old group or the new one. The

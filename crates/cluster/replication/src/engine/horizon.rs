@@ -55,9 +55,9 @@ impl EngineStore {
         applied.is_some_and(|applied| applied.index >= entry.index)
     }
 
-    /// Adds a horizon record to a snapshot chunk. The record identifies the newest log entry whose
-    /// writes the chunk may contain. That is either `entry` or the horizon of the last snapshot
-    /// that this replica received, whichever is later.
+    /// Adds a record to a snapshot chunk that identifies the newest log entry whose writes the
+    /// chunk may contain (the *horizon*). This is normally `entry`. If this replica has itself
+    /// received a snapshot with a later horizon, that horizon is used instead.
     pub(super) fn add_snapshot_horizon_record(
         &self,
         shard: ShardId,

@@ -41,8 +41,8 @@ impl EntryLog for EngineLog {
         self.log.truncate_after(last.map(|id| id.index))
     }
 
-    /// Purges the entries up to `up_to`. They are known to be committed, so any that are still
-    /// pending are applied first.
+    /// Purges the entries up to the given one. They are known to be committed, so any that are
+    /// still pending are applied first.
     fn purge(&self, up_to: EntryId) -> Result<()> {
         self.apply(up_to.index)?;
         let state = self.log.state()?;

@@ -4,7 +4,7 @@
 //! ```text
 //!  group of shard 1 ─▶ EngineLog ─┐
 //!  group of shard 2 ─▶ EngineLog ─┼─▶ KvStore: one log, one index, one sync
-//!  snapshots ───────▶ EngineStore ┘     a ShardResolver knows the shard of a key
+//!  snapshots ───────▶ EngineStore ┘     a ShardResolver maps each key to its shard
 //! ```
 //!
 //! | file | content |
@@ -284,7 +284,8 @@ impl EngineStore {
         })
     }
 
-    /// Continues a scan, and calls `show` for each record in `keys`.
+    /// Continues a scan, and passes each record whose key matches the `keys` predicate to the
+    /// callback.
     fn scan_shard(
         &self,
         keys: &dyn Fn(&[u8]) -> bool,

@@ -114,8 +114,8 @@ impl EngineStore {
         Some(sections)
     }
 
-    /// Removes the keys that match the predicate `keys`, unless they were written after sequence
-    /// number `newest` or are owned by another replica on this node.
+    /// Removes the keys that match the given predicate. A key is kept if another replica on this
+    /// node owns it, or if its sequence number is greater than `newest`.
     pub(super) fn remove_unowned_keys(
         &self,
         shard: ShardId,

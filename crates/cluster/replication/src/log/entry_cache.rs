@@ -98,7 +98,7 @@ impl EntryCache {
         });
     }
 
-    /// Removes all entries up to `up_to`.
+    /// Removes all cached entries up to and including the given one.
     pub fn purge(&self, up_to: EntryIndex) {
         self.with(|kept| {
             while kept.entries.front().is_some_and(|entry| entry.id.index <= up_to) {

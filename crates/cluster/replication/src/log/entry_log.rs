@@ -47,7 +47,7 @@ pub trait EntryLog: Send + Sync + 'static {
     /// Fails if the store is fenced or full.
     fn truncate_after(&self, last: Option<EntryId>) -> Result<()>;
 
-    /// Removes all entries up to and including `up_to`, which must be committed.
+    /// Removes all entries up to and including the given one, which must be committed.
     ///
     /// # Errors
     /// Fails if the store is fenced or full.
@@ -63,8 +63,8 @@ pub trait EntryLog: Send + Sync + 'static {
     /// Fails if an entry is corrupt.
     fn read(&self, indexes: Range<u64>, max_bytes: u64) -> Result<Vec<LoggedEntry>>;
 
-    /// Applies all entries up to `up_to` to the index. The caller must ensure that they are
-    /// committed.
+    /// Applies all entries up to the given one to the store's index. The caller must ensure that
+    /// they are committed.
     ///
     /// # Errors
     /// Fails if an entry is corrupt.

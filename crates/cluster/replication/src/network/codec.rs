@@ -97,7 +97,7 @@ fn block_in_place_if_large<T>(length: usize, work: impl FnOnce() -> T) -> T {
     if length > MAX_INLINE_BYTES { run_blocking_in_place(work) } else { work() }
 }
 
-/// Replaces the contents of `to` with the encoded message followed by its checksum.
+/// Replaces the contents of the output buffer with the encoded message followed by its checksum.
 fn seal<T: Message>(message: &T, to: &mut BytesMut) {
     to.clear();
     to.reserve(message.encoded_len() + CHECKSUM);

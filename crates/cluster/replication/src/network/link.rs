@@ -3,7 +3,7 @@
 //! ```text
 //!  send ─▶ queue ──▶ writer: sends waiting requests together ──▶ ═══ stream ═══▶ the peer
 //!   ▲                    │ id, callback                                            │
-//!   └──── reader ◀───────┴─────────────────────────────────── answers ◀════════════╛
+//!   └──── reader ◀───────┴───────────────────────────────── responses ◀════════════╛
 //! ```
 //!
 //! Requests are sent in order, but responses may arrive in any order. If the stream breaks, all
@@ -39,8 +39,9 @@ const MAX_REQUESTS_PER_PARCEL: usize = 256;
 
 /// Interval during which repeats of the same refusal are not logged.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// Each MiB of a message extends its timeout by one `silence` period. With default settings, this
-/// tolerates links as slow as 200 kB per second.
+/// A request's timeout grows with the size of its message. The base timeout is added once more for
+/// each multiple of this many bytes. With default settings, this tolerates links as slow as 200 kB
+/// per second.
 const BYTES_PER_SILENCE: usize = 1 << 20;
 
 /// The reason why a request received no response.

@@ -40,7 +40,7 @@ const MAX_INLINE_DECODE_BYTES: usize = 256 << 10;
 /// Callbacks into the cluster layer, which handles messages forwarded by other nodes and chooses
 /// leaders.
 pub trait PeerHandler: Send + Sync + 'static {
-    /// Handles the message `body` from node `from` and returns the response.
+    /// Handles a message from another node and returns the response.
     fn answer(&self, from: NodeId, body: Bytes) -> BoxFuture<'static, Bytes>;
 
     /// Accepts a pipe from another node and returns the stream of messages to send back, or `None`

@@ -2,9 +2,9 @@
 //! check that they can connect to the process, and lets other joining processes query its state.
 //!
 //! ```text
-//!  new node ── join request ──▶ member
-//!           ◀─ TCP, TLS, proof of the secret ── closed at once
-//!           ◀─ admitted, or why the connection failed
+//!  new node ─── join request ───────────────────────────────▶ member
+//!           ◀── test connection: TCP, TLS, authentication ───
+//!           ◀── admission, or the reason the test failed ────
 //! ```
 
 use std::future::poll_fn;

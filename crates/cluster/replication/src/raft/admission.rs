@@ -30,9 +30,9 @@ use crate::store::NodeStore;
 
 /// Maximum time for which a follower refuses entries while it waits for compaction.
 const MAX_DEFERRAL: Duration = Duration::from_secs(10);
-/// The number of bytes of pending entries that fit into even the smallest disk space reserve. Up to
-/// this total, a leader judges the disks of its followers only by their
-/// [`DiskFullness`](aryavarth::DiskFullness).
+/// Maximum total size, in bytes, of pending entries that count as small. They fit into even the
+/// smallest disk space reserve, so the leader checks only its followers'
+/// [`DiskFullness`](aryavarth::DiskFullness) and not their exact free space.
 pub(crate) const SMALL_ENTRIES_MAX_BYTES: u64 = 32 << 10;
 /// Approximate size of a record's header, deadline and padding, in bytes.
 const RECORD_OVERHEAD: u64 = 40;
@@ -85,8 +85,8 @@ impl Drop for SpaceReservation {
 /// Decides whether a replica has enough disk space to accept new log entries.
 pub(crate) struct DiskSpaceAdmission {
     pending: PendingBytes,
-    /// The times of the first and the latest occasion on which this follower deferred log entries
-    /// during the current shortage of disk space.
+    /// When this follower first and most recently refused log entries during the current shortage
+    /// of disk space.
     deferrals: Mutex<Option<(BootInstant, BootInstant)>>,
 }
 

@@ -18,8 +18,8 @@ use crate::runtime::BootInstant;
 /// comes first.
 const SAMPLE_EFFECTS: u64 = 128;
 const SAMPLE_TIME: Duration = Duration::from_millis(100);
-/// If an apply step takes longer than this, the low speed that was reported while the step ran
-/// remains in effect until the next speed sample.
+/// If applying one batch of entries takes longer than this, the backlog estimate assumes the same
+/// low speed for the remaining entries until the next speed sample is complete.
 const LONG_STEP: Duration = Duration::from_secs(1);
 /// Number of pending entries that are tracked individually. Beyond this, small entries are merged,
 /// because a follower that is catching up may store millions of them.
@@ -101,9 +101,9 @@ impl BacklogMeter {
         self.effects -= self.entries.drain(kept..).map(|entry| entry.effects).sum::<u64>();
     }
 
-    /// Starts a step that applies entries up to `last` at most. The step may end earlier, so that
-    /// the speed estimate stays current. Returns the step's last entry and its number of write
-    /// operations.
+    /// Selects the next batch of entries to apply, and returns its last index and its number of
+    /// write operations. `last` is the highest index that may be included. The batch size is
+    /// limited so that the speed estimate is updated often.
     pub fn begin_apply_step(
         &mut self,
         mut last: EntryIndex,

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  committed ── network, sync ──▶ stored ── backlog ──▶ applied
-//!  └──────────────────── the delay ───────────────────────────┘
+//!  └───────────────── replication lag ────────────────────────┘
 //! ```
 //!
 //! The lag has two parts. The leader measures the time until an entry is stored in *rounds*, in
@@ -87,7 +87,8 @@ pub(crate) struct ReplicationLag {
     intakes: BTreeMap<NodeId, ThroughputMeter>,
     /// The followers that are about to shut down, with the time at which each last announced it.
     stopping: BTreeMap<NodeId, BootInstant>,
-    /// The end of the leader's log at the time when each follower last deferred entries.
+    /// For each follower that has refused entries for lack of disk space, the leader's last log
+    /// entry at the time of the most recent refusal.
     deferred_at: BTreeMap<NodeId, Option<EntryId>>,
     own_stop: bool,
 }
@@ -174,8 +175,9 @@ impl ReplicationLag {
         self.backlogs.values().any(|backlog| !backlog.time.is_zero())
     }
 
-    /// Returns whether follower `node` still lacks entries that this leader had when the follower
-    /// last ran out of disk space.
+    /// Returns whether a follower has refused entries for lack of disk space and has not caught up
+    /// since. It has caught up once it has all entries that the leader had at the time of the
+    /// refusal.
     pub fn is_deferring(&self, raft: &Raft, node: NodeId) -> bool {
         self.is_current(raft)
             && self.deferred_at.get(&node).is_some_and(|end| raft.last_matched_entry(node) < *end)

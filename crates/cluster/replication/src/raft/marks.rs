@@ -2,7 +2,8 @@
 //! at the same log position.
 //!
 //! ```text
-//!  each replica expects the mark ─▶ the leader proposes it ─▶ appended: its id is noted ─▶ applied: the applier pauses
+//!  each replica registers the mark ─▶ the leader proposes it
+//!      ─▶ each replica records the entry's id on append ─▶ and pauses after applying the entry
 //! ```
 //!
 //! A replica that is not expecting a mark applies it like any other entry.

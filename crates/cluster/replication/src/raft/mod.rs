@@ -2,8 +2,8 @@
 //! that it requests.
 //!
 //! ```text
-//!  proposals, requests, answers,        ┌─▶ heartbeats, votes, answers: sent by the same thread
-//!  syncs, ticks: on any thread ─▶ Replica ─▶ writer: log, then entries to followers ─▶ syncer
+//!  proposals, requests, responses,    ┌─▶ heartbeats, votes, responses (sent by the caller)
+//!  syncs, ticks (any thread) ───▶ Replica ─▶ writer: appends and replicates entries ─▶ syncer
 //!                                  (lock)       └─ committed ─▶ applier ─▶ outcomes of proposals
 //! ```
 //!
@@ -27,7 +27,7 @@
 //! | `delays.rs` | detects followers that lag too much to replace another replica |
 //! | `disk_space.rs` | tracks whether a majority has enough disk space |
 //! | `admission.rs` | a replica accepts only entries for which its disk has room |
-//! | `stepping_down.rs` | makes a leader with a corrupt log step down |
+//! | `stepping_down.rs` | makes a leader step down if it is stalled or its log is corrupt |
 //! | `pledge.rs` | preserves a replica's vote when it is removed and re-added |
 //! | `entry.rs` | log entries and the cost of applying them |
 //! | `membership.rs`, `vote.rs` | binary encodings of configurations and votes |

@@ -1,8 +1,8 @@
 //! Ensures that a replica that is removed and later re-added votes as its predecessor would have.
 //!
 //! ```text
-//!  node 3:  voter: votes in term 5, has entries up to 90 ─▶ removed, deletes its log ─▶ learner again, empty
-//!  node 2:  cut off, still treats node 3 as a voter, has entries up to 80 ─ votes? ─▶ refused: 80 < 90
+//!  node 3:  votes in term 5, has entries up to 90 ─▶ is removed ─▶ is re-added with an empty log
+//!  node 2:  missed the removal, has entries up to 80 ─▶ asks node 3 for a vote ─▶ denied: 80 < 90
 //! ```
 //!
 //! The new replica does not have the entries that the old one acknowledged, but a candidate that is

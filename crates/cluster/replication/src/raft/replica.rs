@@ -102,8 +102,8 @@ pub(crate) struct Replica {
     pub admission: DiskSpaceAdmission,
     pub gate: Arc<ApplyGate>,
     pub marks: PendingBarriers,
-    /// The last vote and last log entry of the earlier replicas that this node had of the shard.
-    /// They still restrict how the current replica may vote.
+    /// The last vote and last log entry of this node's previous, since removed, replicas of the
+    /// shard. They still restrict how the current replica may vote.
     pub pledge: PriorReplicaState,
     pub transfers: SnapshotTransfers,
     pub needed: FirstNeededIndex,
@@ -295,8 +295,8 @@ impl Replica {
         self.is_behind.load(Ordering::Relaxed)
     }
 
-    /// Processes the response to a request that carried `bytes` bytes of entries. `received` is
-    /// `None` if the request failed.
+    /// Processes a peer's response. `bytes` is the size of the entries in the request, and
+    /// `received` is `None` if the request failed.
     fn handle_response(
         self: &Arc<Self>,
         ticket: RequestTicket,
@@ -411,7 +411,8 @@ impl Replica {
         }
     }
 
-    /// Waits like [`wait`](Replica::wait), but fails with [`Error::Timeout`] after `within`.
+    /// Waits like [`wait`](Replica::wait), but fails with [`Error::Timeout`] after the given
+    /// duration.
     pub async fn wait_within<T>(
         &self,
         within: Duration,

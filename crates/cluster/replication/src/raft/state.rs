@@ -333,7 +333,7 @@ mod tests {
 
     const SHARD: ShardId = ShardId(1);
 
-    /// Returns node 1 as the elected leader of a group with `voters` voters.
+    /// Returns node 1 as the elected leader of a group with the given number of voters.
     fn leader(voters: u64, now: BootInstant) -> ReplicaState {
         let log = Log::new(None, None);
         let stored = PersistedState {

@@ -15,8 +15,8 @@
 //! # A corrupt log
 //!
 //! ```text
-//!  an entry cannot be applied ─▶ retried (see `apply_gate`), still votes ─▶ steps down whenever it leads
-//!  an entry cannot be read for a follower ─▶ steps down ─▶ purges all applied entries
+//!  an entry cannot be applied ─▶ retry it (see `apply_gate`), keep voting, step down if elected
+//!  an entry that a follower needs cannot be read ─▶ step down ─▶ purge all applied entries
 //! ```
 //!
 //! If a leader cannot apply an entry, subsequent writes would never get a reply, so it steps down.

@@ -2,8 +2,9 @@
 //! it knows the cluster's secret.
 //!
 //! ```text
-//!  TCP ─▶ pending: TLS, then the proof; at most 128 connections, 5 s each ─▶ HTTP/2
-//!            └ if full: a connection is closed, preferably one that has sent nothing; the oldest of the busiest network
+//!  TCP ─▶ pending: TLS and authentication (at most 128 connections, 5 s each) ─▶ HTTP/2
+//!            └ At the limit, the network with the most pending connections loses its oldest one.
+//!              Connections that have sent nothing are closed first.
 //! ```
 //!
 //! With these limits, a flood of idle connections uses a bounded number of file descriptors. Real

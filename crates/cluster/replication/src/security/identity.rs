@@ -3,13 +3,13 @@
 //! Every request and every response carries these headers:
 //!
 //! ```text
-//!  aryavarth-protocol      the caller's protocol version
-//!  aryavarth-topology       16 hex digits
-//!  aryavarth-node          the caller's node id
-//!  aryavarth-incarnation   16 hex digits; drawn when a directory joins, so that a wiped disk shows
-//!  aryavarth-to            the node the caller means; 0: any node
-//!  aryavarth-address       the peer address at which the caller listens
-//!  aryavarth-voters        where the caller believes the voters of the meta group are: 1=ADDRESS,2=…
+//!  aryavarth-protocol      the sender's protocol version
+//!  aryavarth-topology      the cluster id, as 16 hex digits
+//!  aryavarth-node          the sender's node id
+//!  aryavarth-incarnation   the data directory's random id (16 hex digits); reveals a wiped disk
+//!  aryavarth-to            the intended recipient's node id, or 0 for any node
+//!  aryavarth-address       the peer address at which the sender listens
+//!  aryavarth-voters        the known addresses of the meta group's voters: 1=ADDRESS,2=…
 //! ```
 //!
 //! The incarnation distinguishes a node from an empty directory that has taken its address. The
@@ -258,7 +258,7 @@ impl IdentityHeaders {
         }
     }
 
-    /// Returns the identity information that this node includes in a message to `to`.
+    /// Returns the identity information that this node includes in a message to the given node.
     pub fn identity_claim_for(&self, to: NodeId) -> IdentityClaim {
         IdentityClaim {
             protocol: self.protocol,
@@ -269,7 +269,7 @@ impl IdentityHeaders {
         }
     }
 
-    /// Adds this node's identity to a message to `to`.
+    /// Adds this node's identity to the headers of a message to the given node.
     pub fn attach_identity(&self, headers: &mut MetadataMap, to: NodeId) {
         let claim = self.identity_claim_for(to);
         let mut put = |name: &'static str, value: String| {
@@ -411,8 +411,8 @@ mod tests {
         }
     }
 
-    /// Registers nodes 1 to 3 as members and voters in the roster of `at`, with addresses in
-    /// `network`.
+    /// Registers nodes 1 to 3 as members and voters in the given node's peer registry, with
+    /// addresses in `network`.
     fn add_members(at: &IdentityHeaders, network: &str) {
         for node in 1..=3 {
             at.roster.register_member(NodeId(node), Incarnation(node * 100));

@@ -2,8 +2,8 @@
 //! startup.
 //!
 //! ```text
-//!  Certificates ─▶ Tls ─▶ each new connection, made or accepted
-//!       renewed ────┘     open connections keep what they were made with
+//!  Certificates ─▶ Tls ─▶ each new outgoing or incoming connection
+//!        reload ────┘     (open connections keep their old certificates)
 //! ```
 //!
 //! With random keys, TLS encrypts the connection but does not authenticate it, because peers accept

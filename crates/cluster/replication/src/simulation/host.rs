@@ -2,7 +2,9 @@
 //! disk and network are simulated separately.
 //!
 //! ```text
-//!  poll ──▶ Hosted ── killed? never again │ paused? later │ else: this host is current ──▶ the task
+//!  poll ──▶ Hosted ─┬─ host killed ─▶ the task never runs again
+//!                   ├─ host paused ─▶ the task waits until the host resumes
+//!                   └─ otherwise ───▶ the task runs with this host as the current one
 //! ```
 //!
 //! All tasks of a node are spawned through its host, which becomes the thread's current host
@@ -69,8 +71,8 @@ enum Life {
     Killed,
 }
 
-/// A simulated clock that drifts. Its value was `shown` at the instant `at`, and it advances from
-/// there at the speed given by `rate`.
+/// A simulated clock that drifts. It stores a reference instant, the clock's reading at that
+/// instant, and the speed at which it has advanced since.
 #[derive(Clone, Copy, Debug)]
 struct Clock {
     at: Instant,

@@ -1,9 +1,8 @@
 //! Support for running many nodes in one process, on one thread and in simulated time.
 //!
 //! ```text
-//!  the simulator ──▶ Host: clock, random numbers, pauses, crash ──▶ all tasks of one node
-//!         │
-//!         └────────▶ SimNetwork ── NetworkModel: when does a message arrive, if at all ──▶ another node's listener
+//!  simulator ─┬─▶ Host: clock, random numbers, pauses, crashes ──▶ all tasks of one node
+//!             └─▶ SimNetwork: a NetworkModel delays or drops messages ──▶ another node's listener
 //! ```
 //!
 //! A simulated node runs the production code for its [`Node`](crate::Node), groups and store.

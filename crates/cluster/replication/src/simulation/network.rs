@@ -1,9 +1,9 @@
 //! A simulated network between nodes that replaces gRPC.
 //!
 //! ```text
-//!  link ──▶ SimMessage ── NetworkModel: lost │ delayed │ connection breaks ──▶ inbox of the receiver ──▶ its listener
-//!    ▲                                                                                                     │
-//!    └────────────────── the answer, also a message ◀──────────────────────────────────────────────────────┘
+//!  link ─▶ SimMessage ─▶ NetworkModel: drop, delay or disconnect ─▶ receiver's inbox ─▶ listener
+//!    ▲                                                                                     │
+//!    └─────────────────────── response, subject to the same faults ◀───────────────────────┘
 //! ```
 //!
 //! A message that is lost or sent to a suspended machine gets no response. If it carries entries,
@@ -186,7 +186,7 @@ impl SimNetwork {
         self.0.places.lock().get(address).copied()
     }
 
-    /// Calls `arrive` after the delay `journey`.
+    /// Invokes the arrival callback after the given network delay.
     fn deliver(
         &self,
         message: SimMessage,
@@ -268,7 +268,7 @@ impl Waiting {
 }
 
 impl SimEndpoint {
-    /// Returns the route to the node `to`, which is expected at `address`.
+    /// Returns the route to the given node, which is expected at `address`.
     pub fn route_to(&self, to: NodeId, address: &str) -> SimRoute {
         SimRoute {
             network: self.network.clone(),

@@ -2,7 +2,8 @@
 //! connections on which the chunks arrive, so that a transfer can resume.
 //!
 //! ```text
-//!  gate closed: no entry is applied ─▶ pieces ─▶ chunks, written at once ─▶ end ─▶ the log is reset ─▶ gate open
+//!  stop applying entries ─▶ assemble pieces into chunks, and write each complete chunk
+//!      ─▶ reset the log after the last chunk ─▶ resume applying entries
 //! ```
 //!
 //! # Invariants

@@ -38,8 +38,8 @@ pub struct SnapshotProgress {
 }
 
 impl SnapshotTransfers {
-    /// Registers a snapshot transfer to node `to`, which stays registered until the returned guard
-    /// is dropped.
+    /// Registers a snapshot transfer to the given node. The transfer stays registered until the
+    /// returned guard is dropped.
     pub fn begin(&self, to: NodeId, base_index: EntryIndex) -> ActiveTransfer<'_> {
         let transfer = Arc::new(Transfer { base: base_index, bytes: AtomicU64::new(0) });
         let mut transfers = self.active.lock();

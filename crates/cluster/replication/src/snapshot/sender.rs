@@ -5,7 +5,12 @@
 //! and resumes from there.
 //!
 //! ```text
-//!  head, pieces ─▶ position     head, pie╳     head ─▶ position     head, pieces ─▶ position     head, end ─▶ installed
+//!  leader sends            follower responds
+//!  header, data        ─▶  position
+//!  header, data        ─╳  (the connection breaks)
+//!  header              ─▶  position
+//!  header, data        ─▶  position
+//!  header, end marker  ─▶  installed
 //! ```
 //!
 //! # Invariants
@@ -38,8 +43,8 @@ const MAX_PIECE_BYTES: usize = 32 << 10;
 /// Number of bytes to send in the first round. Later rounds adapt to the speed of the link.
 const FIRST_ROUND: usize = 512 << 10;
 const LONGEST_ROUND: usize = 16 << 20;
-/// Determines how long an interrupted snapshot transfer remains resumable. The time in seconds is
-/// the number of bytes already sent, divided by this value.
+/// An interrupted snapshot transfer remains resumable for longer the more data it has delivered. It
+/// gains one second for each multiple of this many bytes that the follower has confirmed.
 const BYTES_WORTH_A_SECOND: u64 = 1 << 20;
 /// Upper limit for how long an interrupted snapshot is retained, as a multiple of `snapshot_idle`.
 /// The lower limit is `snapshot_idle` itself.

@@ -52,7 +52,7 @@ impl Link {
         self.limit.store(u64::MAX, Ordering::SeqCst);
     }
 
-    /// Routes all further traffic from `from` to `to` through this link.
+    /// Routes all further traffic from the first node to the second through this link.
     async fn connect(self: &Arc<Self>, from: &Process, to: NodeId, address: String) {
         let link = Arc::clone(self);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

@@ -10,7 +10,7 @@ use crate::harness::{Cluster, Process, SHARD, eventually};
 
 const GROUPS: u16 = 128;
 
-/// Starts three nodes with `groups` idle groups, all led by the first node.
+/// Starts three nodes with the given number of idle groups, all led by the first node.
 async fn idle_cluster(groups: u16) -> Cluster {
     let mut cluster = Cluster::without_nodes(Timing::default());
     for number in 1..=3 {

@@ -25,8 +25,8 @@ async fn hello(from: &Process, to: &Process) -> Result<aryavarth_replication::Id
     from.run(async move { node.fetch_identity(&address).await }).await
 }
 
-/// Returns the reason why `from` cannot connect to the address of `to`, where it expects to find
-/// the node with the id `expected`.
+/// Returns the reason why the first node cannot connect to the second. `expected` is the node id
+/// that the caller expects to find at the second node's address.
 async fn diagnose(from: &Process, expected: u64, to: &Process) -> Option<UnreachableCause> {
     let node = from.node();
     let address = to.address();

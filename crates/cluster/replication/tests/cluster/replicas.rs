@@ -3,8 +3,8 @@
 //! last applied entry, and removed replicas must have left no keys behind.
 //!
 //! ```text
-//!  what was committed ─▶ copy, apply, purge ─▶ node 0 ─ snapshot ─▶ node 1 ◀─ overruled entries
-//!     shard 1 is split into 2, 3, 4               └── compaction, kills ──┘
+//!  committed entries ─▶ copy, apply, purge ─▶ node 0 ─ snapshot ─▶ node 1 ◀─ uncommitted entries
+//!  (shard 1 is split into 2, 3, 4)              └─ compaction, crashes ─┘
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -89,8 +89,8 @@ type Values = BTreeMap<u16, String>;
 /// The committed entries of a group, each with the shard's contents after that entry.
 type Committed = Vec<(EntryId, Arc<WriteBatch>, Values)>;
 
-/// Returns the shard that currently owns the keys that will eventually belong to shard `home`.
-/// `open` is the set of shards that exist so far.
+/// Returns the shard that currently owns a key. `home` is the shard that will own the key after all
+/// splits, and `open` is the set of shards that exist so far.
 fn owner(open: &BTreeSet<ShardId>, home: u16) -> ShardId {
     open.range(..=ShardId(home)).next_back().copied().unwrap_or(ShardId(1))
 }

@@ -2,9 +2,9 @@
 //! the reconciler's work and the effect of the per-node limit on concurrent copies.
 //!
 //! ```text
-//!  next_step ─▶ a step, done in `STEP` ─▶ next_step ─▶ … ─▶ nothing to do
-//!       ▲                                                        │ one round ends
-//!       └──── as soon as a copy has arrived, 200 ms at most ◀────┘
+//!  next_step ─▶ execute the step (takes `STEP`) ─▶ next_step ─▶ … ─▶ no step is ready
+//!       ▲                                                               │ the round ends
+//!       └──── wait until a copy completes, for at most 200 ms ◀─────────┘
 //! ```
 //!
 //! Each copy gets a fixed share of a node's bandwidth: the node's rate divided by the copy limit,

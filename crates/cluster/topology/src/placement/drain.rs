@@ -1,7 +1,7 @@
 //! Checks whether a node can be drained without reducing the number of replicas.
 //!
 //! ```text
-//!  three nodes, three copies ─▶ one is drained ─▶ two nodes hold one copy of each shard, not two
+//!  3 nodes, 3 replicas per shard ─ drain a node ─▶ 2 nodes, 1 replica (the count must be odd)
 //! ```
 //!
 //! A drain that would reduce the number of replicas could not finish until another node joined, so

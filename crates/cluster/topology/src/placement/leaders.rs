@@ -5,8 +5,9 @@
 //! each intermediate node accepts one group and passes on another:
 //!
 //! ```text
-//!  node 1 leads a b c   ── node 2 can lead b ──▶  node 2 leads d  ── node 3 can lead d ──▶  node 3 leads –
-//!  becomes     a c                                        b                                        d
+//!                       node 1             node 2             node 3
+//!  groups led before    a b c  ─── b ──▶   d      ─── d ──▶   none
+//!  groups led after     a c                b                  d
 //! ```
 //!
 //! A chain reduces the load of its first node and leaves every other node on it with less load than
@@ -43,10 +44,10 @@ pub fn balance_leaders(choices: &[LeaderCandidates]) -> Vec<Option<NodeId>> {
 /// Returns the next leadership transfer that improves the balance, as the index of a group and its
 /// new leader.
 ///
-/// An overloaded node is relieved by a chain of transfers that ends at a node with spare capacity.
-/// Each transfer shortens the chain of the busiest node that can be relieved, without making any
-/// other node equally busy. A loop that calls this function and executes each transfer therefore
-/// always terminates.
+/// Load is moved off a busy node by a chain of transfers that ends at a node with spare capacity.
+/// This function picks the busiest node for which such a chain exists. Executing the returned
+/// transfer shortens that chain without making any other node equally busy, so repeated calls
+/// eventually return `None`.
 pub fn next_transfer(choices: &[LeaderCandidates]) -> Option<(usize, NodeId)> {
     let spread = Spread::new(choices);
     let mut chosen = spread.leaders.iter().zip(choices).enumerate();

@@ -79,12 +79,12 @@ pub fn is_retained_as_voter(topology: &Topology, node: NodeId) -> bool {
     })
 }
 
-/// Returns how many voters a group should have, given `active` eligible nodes, `kept` live
-/// replicas, and `lost` voters that are not active.
+/// Returns how many voters a group should have. `active` is the number of eligible nodes, `kept` is
+/// the number of live replicas, and `lost` is the number of voters on inactive nodes.
 ///
 /// The result is normally the largest odd number that exceeds neither the replication factor nor
-/// `active`. If that would discard live replicas, some inactive voters are retained instead, so
-/// that the size stays odd.
+/// the number of eligible nodes. If that would discard live replicas, some inactive voters are
+/// retained instead, so that the size stays odd.
 pub fn desired_voter_count(
     factor: ReplicationFactor,
     active: usize,
@@ -267,8 +267,9 @@ impl Plan {
         has_moved
     }
 
-    /// Chooses a group to move off node `from`, and a node to receive it. The recipient is the
-    /// least loaded node whose load after the move would still be below the current load of `from`.
+    /// Chooses a replica to move off the given node, and a node to receive it. The least loaded
+    /// node is preferred. After the move, the recipient must still have less load than the source
+    /// has now.
     fn find_rebalancing_move(
         &self,
         from: usize,

@@ -1,7 +1,7 @@
 //! Each shard's share of the cluster's data and load, as recorded in the topology's settings.
 //!
 //! ```text
-//!  setting   1:500000 342:274000 684:274576       shard:weight, of about `WHOLE` in all
+//!  1:500000 342:274000 684:274576      shard:weight pairs, which sum to about `TOTAL_WEIGHT`
 //! ```
 //!
 //! If no weights are recorded, all slot ranges are assumed to weigh the same. If a shard was split

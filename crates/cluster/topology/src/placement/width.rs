@@ -74,8 +74,8 @@ fn count_hosts<'t>(nodes: impl Iterator<Item = &'t Node>) -> usize {
     nodes.map(|node| node.peer.host()).collect::<BTreeSet<_>>().len()
 }
 
-/// Returns whether a total of `all` slot ranges can be spread evenly enough over `hosts` hosts if
-/// each shard holds `width` ranges.
+/// Returns whether shards of the given width can be spread evenly enough over the hosts. `width` is
+/// the number of slot ranges per shard, and `all` is the total number of slot ranges.
 fn divides(width: usize, all: usize, hosts: usize) -> bool {
     if hosts <= 1 {
         return true;

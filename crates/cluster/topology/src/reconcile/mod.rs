@@ -5,10 +5,9 @@
 //! learner, waits for it to catch up, swaps the voters, and records the move as finished:
 //!
 //! ```text
-//!  Log(BeginMove) ─▶ AddLearner … ─▶ (they catch up) ─▶ TransferLeader ─▶ ChangeVoters ─▶ Log(FinishMove)
-//!        in the meta group              in the group      if it leaves     all at once
-//!                                            │
-//!                    a new node died or left └─▶ RemoveLearner … ─▶ Log(AbortMove)
+//!  Log(BeginMove) ─▶ AddLearner for each new node ─▶ wait for the learners
+//!      ├─ caught up ─▶ TransferLeader (if the leader leaves) ─▶ ChangeVoters ─▶ Log(FinishMove)
+//!      └─ a new node failed or left ─▶ RemoveLearner ─▶ Log(AbortMove)
 //! ```
 //!
 //! The reconciler is stateless. Each step is computed only from the [`Topology`] and the
@@ -123,8 +122,8 @@ pub enum ReconcileStep {
         shard: ShardId,
         node: NodeId,
     },
-    /// Split `shard` in two. The new shard `into` takes over the upper part of its slots, starting
-    /// at the slot range with the same number as `into`.
+    /// Split `shard` in two. `into` is the id of the new shard, and also the number of its first
+    /// slot range. The new shard takes over that range and all later ranges of the old shard.
     Split {
         shard: ShardId,
         into: ShardId,

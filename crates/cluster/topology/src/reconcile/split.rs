@@ -136,8 +136,8 @@ mod tests {
         grown_on(nodes, nodes, most)
     }
 
-    /// Applies all due splits with the nodes spread over `hosts` hosts, and returns the resulting
-    /// shard widths.
+    /// Applies all due splits with the nodes spread over the given number of hosts, and returns the
+    /// number of slot ranges in each resulting shard.
     fn grown_on(hosts: usize, nodes: usize, most: u16) -> Vec<usize> {
         let mut topology = growing(nodes, most);
         for node in topology.nodes.values_mut() {

@@ -3,9 +3,9 @@
 //!
 //! ```text
 //!  BeginMove ──▶ running ──▶ FinishMove    the group has committed the new voters
-//!                   └──────▶ AbortMove     it never will
+//!                   └──────▶ AbortMove     the group keeps its old voters
 //!
-//!  (the group was split) ──▶ Split         its later slots belong to a new group with the same voters
+//!  (the group was split) ──▶ Split         a new group with the same voters owns the upper slots
 //! ```
 //!
 //! # Invariants
@@ -88,8 +88,8 @@ pub enum TopologyChange {
         shard: ShardId,
         voters: NodeSet,
     },
-    /// Records a split that the group has committed. The new shard `into` has the same voters and
-    /// owns the slots from its first range onward.
+    /// Records a split that the group has committed. `into` is the id of the new shard, which has
+    /// the same voters as the old shard and takes over the upper part of its slots.
     Split {
         shard: ShardId,
         into: ShardId,

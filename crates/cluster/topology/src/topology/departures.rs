@@ -5,8 +5,8 @@
 //! some keys because of corruption are replaced one at a time:
 //!
 //! ```text
-//!  (none) ─▶ waits: serves, but leads only if no other node can ─▶ may leave: counts as gone ─▶ removed
-//!     ▲────────────────────────────────────────────────────────────┘ it stays after all
+//!  healthy ─▶ Waits: serves, leads only as a last resort ─▶ Goes: may leave ─▶ removed
+//!     ▲────────────── the node withdraws its request ─────────┘
 //! ```
 //!
 //! Each reason for leaving is stored as a shared setting, which is deleted together with the node.

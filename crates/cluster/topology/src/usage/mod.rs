@@ -2,8 +2,8 @@
 //! placement weights.
 //!
 //! ```text
-//!  reports of leaders ─▶ the last six samples ─┬─ all above the limit ───────▶ the shard is split
-//!                                              └─ all far from its weight ───▶ new weights are logged
+//!  a shard's last six samples ─┬─ all exceed the split threshold ───────▶ split the shard
+//!                              └─ all are far from the recorded weight ─▶ record new weights
 //! ```
 //!
 //! Measurements are noisy and moving a replica is expensive, so placement never uses them directly.
@@ -23,8 +23,9 @@ use crate::shard_map::ShardMap;
 use crate::shards::ShardId;
 use crate::topology::{Topology, TopologyChange};
 
-/// A shard is not split because of its load as long as it carries less than `1 / PARTS_OF_A_NODE`
-/// of the mean load per node. Such a shard is small enough to be balanced by moving its leader.
+/// A shard is not split because of its load unless it carries more than a quarter of the mean load
+/// per node. This is the denominator of that fraction. A smaller shard can be balanced by moving
+/// its leader.
 const PARTS_OF_A_NODE: u64 = 4;
 
 /// A measurement of a shard, in bytes or in commands per second.

@@ -46,7 +46,7 @@ fn grown(zones: &[u8]) -> ClusterModel {
 
 #[test]
 fn three_to_twelve_hosts_have_even_shares_as_they_come_and_go() {
-    // Older clusters have 64 ranges.
+    // Also test a maximum of 64 slot ranges, which older clusters use.
     for (ranges, factor) in sample([(1024, 3), (1024, 1), (64, 3)], 3) {
         let mut world = ClusterModel::with_auto_split(ranges, factor);
         world.join(NO_ZONE);

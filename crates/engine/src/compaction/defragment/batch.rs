@@ -28,8 +28,8 @@ const SPAN: u64 = 512 << 10;
 /// Number of bytes that a disk request reads for its last record. This is a guess, because the
 /// record's length is not known until it has been read.
 const LAST_RECORD: u64 = 4 << 10;
-/// Determines the largest gap between two records that are still fetched with a single read. That
-/// gap is the fixed cost of a disk request, expressed in bytes, divided by this value.
+/// Two records are fetched with a single read if the gap between them is small. To get the largest
+/// allowed gap in bytes, the fixed cost of a disk request (also in bytes) is divided by this value.
 const PART_OF_REQUEST: u64 = 4;
 
 /// A batch of records in their on-disk encoding, with verified checksums.

@@ -5,8 +5,8 @@
 //! this reduces the cost of *its own* records by the required factor:
 //!
 //! ```text
-//!  one window   ████████████████   ▪  ▪  ▪  ▪      the long run would gain nothing, and stays;
-//!                                                  the four single records are gathered
+//!  one window   ████████████████   ▪  ▪  ▪  ▪      the long run would not benefit and is skipped;
+//!                                                  the four single records are merged
 //! ```
 //!
 //! As a result, a run of adjacent records is merged with other runs of similar length. Reading a
@@ -52,8 +52,9 @@ pub(super) fn segments_worth_merging(
     }
 }
 
-/// Selects segments like [`segments_worth_merging`], but returns at most `most` of them. It prefers
-/// segments that cover the same key range and have the shortest runs of consecutive keys.
+/// Selects segments like [`segments_worth_merging`], but limits their number to the `most`
+/// argument. Prefers segments that cover the same key range and have the shortest runs of
+/// consecutive keys.
 pub(super) fn choose_segments(
     sample: &ScanCostSample,
     segments: Vec<usize>,

@@ -32,8 +32,8 @@ const WINDOWS: u64 = 1024;
 /// that segment is trusted. It does not apply if the sample covers all keys.
 const MIN_VISITS: u32 = 8;
 
-/// For one sampled key range and one segment, the number of records that belong to both and the
-/// cost of reading them.
+/// Describes the records that one segment holds for one sampled key range: how many there are, and
+/// what it costs to read them.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SegmentReadCost {
     /// The index of the segment in the candidate list.

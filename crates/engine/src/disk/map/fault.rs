@@ -1,11 +1,11 @@
 //! A `SIGBUS` handler that replaces a page that cannot be loaded with a page of zeros.
 //!
 //! ```text
-//!  touch of a page ──SIGBUS──▶ handler ── find the slot whose range holds the address
+//!  page access ──────SIGBUS──▶ handler ── find the slot whose range holds the address
 //!                                │                    │ none: call the previous handler
 //!                                │                    ▼
 //!                                │          1. slot.faulted = true
-//!                                │          2. anonymous zero page over the faulting one
+//!                                │          2. map a page of zeros over the faulting page
 //!                                ▼
 //!                       the access is repeated and reads zeros
 //! ```

@@ -2,8 +2,8 @@
 //! a multiple of the time that the unit took.
 //!
 //! ```text
-//!  idle system   [piece] pause [piece] pause [piece] …
-//!  busy system   [pie ··· ce]        pause       [p ·· iece] …      · another thread had the CPU
+//!  idle system   [work] pause [work] pause [work] …
+//!  busy system   [wo ··· rk]        pause       [w ·· ork] …      · = waiting for a CPU
 //! ```
 //!
 //! Load is measured as the time that the thread spent runnable but waiting for a CPU. Unlike a

@@ -7,12 +7,12 @@
 //! # After a crash
 //!
 //! ```text
-//!  live      what calls see now            names ──▶ files ──▶ bytes
-//!  unsynced  changes since, in order       write 1, name 2, write 3, resize 4, ...
+//!  live      the visible state             names ──▶ files ──▶ bytes
+//!  unsynced  pending changes, in order     write 1, name 2, write 3, resize 4, ...
 //!  durable   what was synced               names ──▶ files ──▶ bytes
 //!
 //!  after a power failure: durable + any part of unsynced         (CrashPlan says which)
-//!  after a killed process: live, and unsynced is still unsynced
+//!  after a killed process: the live state; pending changes remain unsynced
 //! ```
 //!
 //! - [`DiskFile::sync`] makes the contents and length of that file durable, and nothing else. A

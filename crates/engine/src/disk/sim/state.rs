@@ -241,8 +241,8 @@ impl DiskState {
         state
     }
 
-    /// Returns the state after a power failure that `names` and `files` survived. Everything in it
-    /// is durable.
+    /// Returns the state of the disk after a power failure, given the directory entries (`names`)
+    /// and file contents (`files`) that survived. The resulting state has no unsynced changes.
     pub(super) fn after_reboot(
         &self,
         names: BTreeMap<PathBuf, DurableDirEntry>,

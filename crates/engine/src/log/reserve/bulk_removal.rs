@@ -1,9 +1,11 @@
-//! Enlarges the share of the disk reserve for removals, so that it can hold one very large batch.
+//! Enlarges the part of the disk reserve that is set aside for removals, so that it can hold one
+//! very large batch.
 //!
-//! The ordinary share is a fixed fraction of the log, which suffices for removals that can be split
-//! into small batches. Only the application knows how large its largest indivisible removal can
-//! be, so it requests the additional space. The request is not stored, and has to be repeated after
-//! the store is reopened. The reserve file keeps its size until then, unless data is added first.
+//! Normally that part is a fixed fraction of the log size, which suffices for removals that can be
+//! split into small batches. Only the application knows how large its largest indivisible removal
+//! can be, so it requests the additional space. The request is not stored, and has to be repeated
+//! after the store is reopened. The reserve file keeps its size until then, unless data is added
+//! first.
 
 use std::sync::atomic::Ordering;
 
@@ -14,22 +16,24 @@ use super::{DiskReserve, SpaceClaim};
 const PREALLOCATION_DIVISOR: u64 = 8;
 
 impl DiskReserve {
-    /// Returns how many bytes are reserved for removals in addition to their ordinary share.
+    /// Returns how many extra bytes are reserved for one large removal, on top of the space that is
+    /// always reserved for removals.
     pub fn bulk_removal_bytes(&self) -> u64 {
         self.bulk_removal.load(Ordering::Relaxed)
     }
 
-    /// Stops protecting the size that the reserve file had when the store was opened, and returns
-    /// whether it was still protected.
+    /// Allows the reserve file to shrink below the size that it had when the store was opened.
+    /// Returns `true` if that was not allowed before this call.
     pub fn allow_shrinking(&self) -> bool {
         !self.may_shrink.swap(true, Ordering::Relaxed)
     }
 
-    /// Sizes the share for removals so that a batch of `bytes` fits, and returns whether the share
-    /// has changed, in which case the caller must replenish the reserve.
+    /// Resizes the space reserved for removals so that it can hold a batch of the given size.
+    /// Returns whether the reservation changed, in which case the caller must replenish the
+    /// reserve.
     ///
-    /// The share grows only into free space. Otherwise it would take over the share for updates,
-    /// which would then be rejected although they have not used any of it.
+    /// The reservation grows only into free disk space. Otherwise it would consume the space
+    /// reserved for updates, and cause updates to be rejected.
     #[cfg(feature = "server")]
     pub fn resize_for_bulk_removal(&self, bytes: u64) -> bool {
         let mut state = self.state();
@@ -50,9 +54,9 @@ impl DiskReserve {
         after != before
     }
 
-    /// Returns how many bytes a segment may allocate ahead of its records. The space for a bulk
-    /// removal has to grow with those records, which it could not do if the segment had already
-    /// taken the rest of the volume.
+    /// Returns how many bytes a segment may allocate ahead of its records. The space reserved for a
+    /// bulk removal must grow as data is added, so preallocation must not take all the free space
+    /// on the volume.
     pub fn max_preallocation(&self) -> u64 {
         match self.bulk_removal_bytes() {
             0 => u64::MAX,

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  record cache ─ no ─▶ page cache ─ no ─▶ may the thread wait? ─ no ─▶ a miss
-//!                                                └ yes ─▶ the mapping waits for the disk
+//!                                                └ yes ─▶ blocking read through the mapping
 //! ```
 //!
 //! Only key lookups and fetches of missed records populate the record cache. Scans and compaction

@@ -239,8 +239,9 @@ impl Recovery<'_> {
         Ok(old)
     }
 
-    /// Returns whether the checkpoint covers the record at `location`. If so, that record is older
-    /// than the log record at `own`, which the checkpoint does not cover.
+    /// Returns whether the record at `location` is known to be older than the record being
+    /// replayed, whose location is `own`. This is the case if the checkpoint covers `location` and
+    /// the replayed record was not written by compaction.
     fn precedes(&self, location: Location, guard: &Guard, own: Location) -> bool {
         let segment = |location| self.segments.get(location, guard);
         let (Some(old), Some(new)) = (segment(location), segment(own)) else { return false };

@@ -3,8 +3,8 @@
 //!
 //! ```text
 //!  log 0: append, apply, truncate, purge ─┐
-//!  log 1: …                               ├─▶ one store ─▶ compact, checkpoint, kill ─▶ the same values?
-//!  writes of no entry, and snapshots      ─┘
+//!  log 1: …                               ├─▶ store ─▶ compact, checkpoint, kill ─▶ compare
+//!  direct writes and snapshot installs ───┘
 //! ```
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};

@@ -1,14 +1,13 @@
 //! Reports every record that enters or leaves an index to a `RecordMeter`, so that a server can
 //! maintain its own running totals.
 //!
-//! A meter is attached to a store that already contains data, so an *initial scan* (the "first
-//! count" in the diagram) works through the log in small steps and reports the existing records.
-//! Concurrent changes are reported only for records that the scan has already passed, which avoids
-//! counting any record twice.
+//! A meter is attached to a store that already contains data, so an *initial scan* works through
+//! the log in small steps and reports the existing records. Concurrent changes are reported only
+//! for records that the scan has already passed, which avoids counting any record twice.
 //!
 //! ```text
 //!  log   │ counted: each change is reported │ not counted yet │
-//!                                           ▲ the first count, which moves on in short steps
+//!                                           ▲ current position of the initial scan
 //! ```
 //!
 //! # Invariants
@@ -306,8 +305,9 @@ impl crate::KvStore {
 }
 
 impl MeterReporter<'_> {
-    /// Moves the meter's initial scan from `place` to the position that `next` returns. Does
-    /// nothing if the scan has been restarted in the meantime.
+    /// Advances the meter's initial scan to the position returned by the `next` callback. `place`
+    /// is the position at which the caller last saw the scan. If the scan is no longer there
+    /// because it has been restarted, this does nothing.
     fn advance(&self, place: MeterPosition, next: impl FnOnce(&dyn RecordMeter) -> MeterPosition) {
         if let Some(count) = self.0.metering.lock().as_mut().filter(|count| count.next == place) {
             count.next = next(&*count.meter);

@@ -5,9 +5,9 @@
 //! keys taken from the damaged record or from another replica.
 //!
 //! ```text
-//!  read ─▶ location ─ diagnose ─▶ no index refers to it: unused
-//!                              ─▶ hashed:  the index has bits of the key's hash ─┐ candidates: the remains of the
-//!                              ─▶ ordered: the key is between two intact ones ───┴ record, the keys of another store
+//!  corrupt record ─┬─ not in any index ────▶ no key is affected
+//!                  ├─ in a hash index ─────▶ clue: some bits of the key's hash
+//!                  └─ in an ordered index ─▶ clue: the intact keys before and after it
 //! ```
 //!
 //! Matching hash bits are enough to confirm a candidate, but a position in the key order is not.
@@ -321,9 +321,9 @@ impl Examination<'_> {
         self.diagnoses[number] = hidden.diagnosis();
     }
 
-    /// Handles a corrupt record whose index entry was replaced when the key `by` was written. The
-    /// record's key must have had the same hash as `by`, so the record is treated as a stale
-    /// version of `by`.
+    /// Handles a corrupt record whose index entry was replaced by a write that did not read the
+    /// record. The `by` argument is the key of that write. Because the hashes matched, the record
+    /// is treated as a stale version of that key.
     fn meet_displaced(&mut self, at: Location, by: &[u8]) {
         let Some((_, segment)) = self.open.remove(&at) else { return };
         segment.corrupt.set_key(at.offset(), by);

@@ -3,9 +3,9 @@
 //! The necessary steps depend on the state of the affected segment:
 //!
 //! ```text
-//!  sealed, covered by the checkpoint, no entries of replicated logs   ─▶ recovery does not read it
-//!  being written: its states and entries are read by recovery         ─▶ end the segment, write new states
-//!  has entries that a replicated log may read                         ─▶ the caller must purge these first
+//!  sealed, checkpointed, no replicated entries ─▶ nothing to do, because recovery skips it
+//!  still being written ─────────────────────────▶ close it and write new replica state records
+//!  has entries that a replicated log may read ──▶ the caller must purge those entries first
 //! ```
 //!
 //! The corrupt bytes remain in the file. They are still reported by `verify`, and by recovery if

@@ -4,7 +4,7 @@
 //! ```text
 //!  [██████][██░░██][███│  ]     all records that existed when the scrub began
 //!           └┬┘
-//!            └ whose record? its key is valid if the index has that hash here
+//!            └ corrupt record: its key is trusted if the index maps that key to this location
 //! ```
 //!
 //! A corrupt record whose key is still readable can be replaced by writing the key again. If the

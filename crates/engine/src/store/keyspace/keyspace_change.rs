@@ -1,7 +1,7 @@
 //! Creates, clears, renames and drops keyspaces, and removes key ranges.
 //!
 //! ```text
-//!  lock the appender ─▶ sync what was appended ─▶ new manifest ─▶ keyspaces and indexes in memory
+//!  lock the appender ─▶ sync the log ─▶ save the manifest ─▶ update the in-memory state
 //! ```
 //!
 //! These changes are recorded in the manifest instead of the log. The log is synced first, so that

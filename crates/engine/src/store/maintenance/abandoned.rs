@@ -1,7 +1,8 @@
 //! Deferred space accounting for the records of keyspaces that were cleared or dropped.
 //!
 //! ```text
-//!  clear ─▶ index emptied ─▶ places of its records ─ later, with the maintenance lock ─▶ lengths ─▶ stale bytes
+//!  when clearing                  empty the index ─▶ queue the record locations
+//!  under the maintenance lock     read each record's length ─▶ add it to the stale byte count
 //! ```
 //!
 //! Compaction needs to know how much of each segment is stale. The index stores only record

@@ -1,12 +1,11 @@
 //! A double-ended iterator over a range of an ordered keyspace.
 //!
-//! Entries are read in batches (a "stretch" in the diagram), each of which is copied from a single
-//! version of the index.
+//! Entries are read in batches of limited size. Each batch is copied from a single version of the
+//! index.
 //!
 //! ```text
-//!  from ─▶ ▪▪▪▪▪▪▪▪│                      │▪▪▪▪▪▪▪▪ ◀─ to
-//!          a stretch: read at once,       and another
-//!          from one version of the index
+//!  from ─▶ ▪▪▪▪▪▪▪▪│     not read yet     │▪▪▪▪▪▪▪▪ ◀─ to
+//!        front batch                      back batch
 //! ```
 //!
 //! Nothing is pinned or locked between batches. Each batch resumes after the last key of the

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  segment 4          segment 7             segment 9, being written
-//!  │a│ │ │b│ │c│ ──▶  │ │d│e│ │ │f│  ──▶   │g│h│i│ ──▶ end of the lap; the next one starts at the oldest
+//!  │a│ │ │b│ │c│ ──▶  │ │d│e│ │ │f│  ──▶   │g│h│i│ ──▶ end; the next walk starts over
 //! ```
 //!
 //! Only headers and keys are read, so large values add no cost.
@@ -65,8 +65,9 @@ pub enum WalkStep {
 
 impl LogPosition {
     /// Calls `show` for the live records of hashed keyspaces, starting at this position. Stops when
-    /// `show` returns `Break`, or after reading `most` records, including stale ones. If a record
-    /// header is corrupt, the rest of its segment is skipped.
+    /// `show` returns `Break`, or when the number of records read, including stale ones, reaches
+    /// the limit given in `most`. If a record header is corrupt, the rest of its segment is
+    /// skipped.
     ///
     /// # Errors
     /// Returns [`Error::Closed`](crate::Error::Closed) if the store is closed.

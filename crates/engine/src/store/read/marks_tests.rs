@@ -5,7 +5,8 @@ use std::ops::ControlFlow;
 use crate::store::read::log_walk::{LogPosition, WalkFilter, WalkStep};
 use crate::{KvStore, UnixMillis, WriteBatch};
 
-/// Walks the whole log in steps of `most` records, and returns the visited keys with their marks.
+/// Walks the whole log and returns the visited keys with their marks. The `most` argument limits
+/// the number of records per step.
 fn walk(store: &KvStore, visited: WalkFilter, most: usize) -> Vec<(String, u8)> {
     let mut seen = Vec::new();
     let mut position = LogPosition::default();

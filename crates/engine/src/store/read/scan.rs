@@ -2,7 +2,7 @@
 //! position in hash order.
 //!
 //! ```text
-//!  position = table (12 bits) and tag (24 bits): the next place in the order of the keys' hashes
+//!  position = table (12 bits) and tag (24 bits): the hash at which the scan resumes
 //! ```
 //!
 //! A key's table and tag never change, so a key that exists for the whole scan is returned at least

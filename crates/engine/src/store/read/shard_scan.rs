@@ -11,8 +11,8 @@
 //!
 //! The log is read once, sequentially, whereas scanning the index would cause a random read for
 //! every record. Records whose header names another shard are skipped without an index lookup. A
-//! scan restricted to some sections with [`restrict_to_sections`](ShardScan::restrict_to_sections) reads only the parts of the
-//! log that contain their records.
+//! scan restricted to some sections with [`restrict_to_sections`](ShardScan::restrict_to_sections)
+//! reads only the parts of the log that contain their records.
 //!
 //! A record is reported if the index points to it when the scan reaches it. Compaction may move
 //! records out of a segment before it is scanned, so the scan finishes only after it has also read

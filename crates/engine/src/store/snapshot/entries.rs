@@ -1,8 +1,8 @@
 //! Iterates over a snapshot of a hashed keyspace.
 //!
 //! ```text
-//!  tables ──▶ entries, sorted by location ──▶ read in the order of the log, except changed keys
-//!   history ─▶ keys changed since ──────────▶ looked up one by one
+//!  hash tables ─▶ unchanged keys ──────────────────▶ read in log order
+//!  history ─────▶ keys changed since the snapshot ─▶ looked up individually
 //! ```
 //!
 //! Record locations stay valid for the lifetime of the snapshot, so unchanged keys need no second

@@ -6,10 +6,10 @@
 //! if compaction removes them.
 //!
 //! ```text
-//!               begins: all indexes are locked briefly            later
-//!  ordered      the root of the tree is kept                      searched from that root
-//!  hashed       from now on, the index notes former entries       newest entry, unless a former one
-//!  segments     from now on, removed files are kept               read as before
+//!                  when the snapshot is taken      when it is read
+//!  ordered index   retain the current root         search from that root
+//!  hash index      start saving replaced entries   use the saved entry, or else the current one
+//!  segments        start retaining removed files   read as usual
 //! ```
 //!
 //! Writers incur extra cost only while a snapshot exists: one history entry for the first change to

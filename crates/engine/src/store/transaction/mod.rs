@@ -5,8 +5,8 @@
 //! again.
 //!
 //! ```text
-//!  begin ─▶ run the closure ─▶ lock the appender ─▶ has anything changed that was read?
-//!    ▲      reads are noted,                            │ no             │ yes
+//!  begin ─▶ run the closure ─▶ lock the appender ─▶ has the read set changed?
+//!    ▲      reads are tracked,                          │ no             │ yes
 //!    │      writes are buffered                         ▼                │
 //!    │                                        append, then group commit  │
 //!    └───────────────────────────────────────────────────────────────────┘

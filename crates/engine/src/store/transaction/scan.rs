@@ -2,7 +2,7 @@
 //! checked for conflicts.
 //!
 //! ```text
-//!  ├── read ──┤ unread: writes of others are no conflict ├── read ──┤
+//!  ├── read ──┤ unread: concurrent writes do not conflict ├── read ──┤
 //! ```
 
 use std::ops::Range;
@@ -28,8 +28,8 @@ impl TransactionScan {
         Some(&self.unread).filter(|unread| !unread.is_empty())
     }
 
-    /// Marks part of the scanned range as read. That part extends from the range's lower or upper
-    /// end, as selected by `end`, through `keys`.
+    /// Marks `keys` as read, along with all keys that the scan passed to reach them. The `end`
+    /// argument says whether the scan is reading from the lower or the upper end of its range.
     pub fn mark_read(&mut self, end: End, keys: Range<Vec<u8>>) {
         match end {
             End::Start => self.unread.start = keys.end,

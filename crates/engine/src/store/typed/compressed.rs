@@ -1,7 +1,7 @@
 //! A wrapper type that stores values compressed with LZ4. The first byte identifies the encoding:
 //!
 //! ```text
-//!  [0][the bytes of the value]                   if they would not become shorter
+//!  [0][the bytes of the value]                   if compression saves no space
 //!  [1][their length u32 LE][an LZ4 block]
 //! ```
 

@@ -2,7 +2,8 @@
 //! makes it visible to readers.
 //!
 //! ```text
-//!  changes ─▶ keep the last one for each key ─▶ look up what they replace ─▶ update the index at once ─▶ count stale bytes
+//!  keep the last change to each key ─▶ look up the records being replaced
+//!                                   ─▶ update the index atomically ─▶ count stale bytes
 //! ```
 //!
 //! Only the lookup can fail, and it happens before anything is published, so a batch is applied

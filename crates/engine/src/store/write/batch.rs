@@ -17,7 +17,7 @@ use crate::store::{Keyspace, KvStore};
 /// about 128 MiB, not counting its last record, whose value may be up to the maximum value length.
 ///
 /// ```text
-///  bytes:      key value key value key …      one allocation for all, kept by `clear`
+///  bytes:      key value key value key …      a single buffer, reused after `clear`
 ///  operations:  │   │     start, lengths, expiry time
 /// ```
 #[derive(Clone, Debug, Default)]

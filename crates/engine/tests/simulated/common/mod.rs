@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  workload ─ run on ─▶ simulated disk ─ crash, fault, bit flip ─▶ image ─ reopen ─▶ observed
-//!      └──── model: the contents after each step ───── what is allowed ──── compare ────┘
+//!      └──── model: the contents after each step ───── allowed states ───── compare ────┘
 //! ```
 //!
 //! # Invariants

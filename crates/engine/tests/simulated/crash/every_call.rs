@@ -2,9 +2,9 @@
 //! could leave behind.
 //!
 //! ```text
-//!  run 0:  all the calls, 1 … N
-//!  run k:  calls 1 … k-1, then the crash ─▶ image of each plan ─▶ reopened ─▶ one of the allowed
-//!                                                    └─ crash again while it is reopened
+//!  run 0:  no crash; records the disk calls 1 … N
+//!  run k:  crash at call k ─▶ one image per crash plan ─▶ recover ─▶ compare with the model
+//!                                                           └─ crash again during recovery
 //! ```
 //!
 //! Many crashes produce the same image, so each distinct image is reopened only once. The recovered

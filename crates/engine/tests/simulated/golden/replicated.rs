@@ -3,7 +3,7 @@
 //! ```text
 //! replica SHARD | forget SHARD | state SHARD | entries SHARD | vote SHARD TEXT
 //! append SHARD TERM.INDEX set K V; rm K; …     append SHARD TERM.INDEX blank | config TEXT
-//! commit SHARD INDEX      what is known to be committed, and applied
+//! commit SHARD INDEX      commits and applies the entries up to INDEX
 //! truncate SHARD INDEX|all     purge SHARD TERM.INDEX     reset SHARD TERM.INDEX
 //! ```
 

@@ -1,7 +1,7 @@
 //! The interpreter for the engine's golden scripts, which supports these commands:
 //!
 //! ```text
-//! options durability=os segment=8192     how the store is opened from here on
+//! options durability=os segment=8192     options used for subsequent opens
 //! use NAME | open | close | reopen | salvage
 //! set K V | rm K | get K | entry K | setx K V [nx|xx] [ttl=MS] | cas K absent|value=V|version=N NEW|-
 //! batch set K V; rm K; …                 fill PREFIX COUNT SIZE
@@ -11,7 +11,7 @@
 //! crash kill|lose-unsynced|keep-all|tear-last=N
 //! dump | manifest | files | cat FILE | put FILE TEXT | flip FILE OFFSET BIT | cut FILE LENGTH
 //! delete FILE
-//! … and those of replicated.rs
+//! (see replicated.rs for the commands on replicated logs)
 //! ```
 //!
 //! The store is opened by the first command that needs it. `dump` and `manifest` read the files as

@@ -2,9 +2,9 @@
 //! accesses them.
 //!
 //! ```text
-//!  GET key                     begins at 1, one key
-//!  EVAL script 2 key key arg   begins at 2, which counts them
-//!  XREAD STREAMS key key id id begins after a word, half of what follows
+//!  GET key                      argument 1 is the only key
+//!  EVAL script 2 key key arg    argument 2 gives the number of keys
+//!  XREAD STREAMS key key id id  the keys are the first half of the arguments after STREAMS
 //! ```
 
 use std::fmt;

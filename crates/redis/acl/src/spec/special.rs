@@ -26,9 +26,10 @@ pub enum SpecialCommand {
     Select,
     Watch,
 
-    // Normal request processing checks only for the variants above. The variants below are used for
-    // replay, for logging and for commands that run on all shards.
-    /// `ACL SETUSER` and `ACL CLUSTER-SETUSER`.
+    // `ACL SETUSER` and `ACL CLUSTER-SETUSER`.
+    //
+    // This variant and all later ones are used for replay, for logging and for commands that run on
+    // all shards. Normal request processing does not check for them.
     AclSetUser,
     /// `CONFIG SET` and `CONFIG CLUSTER-SET`.
     ConfigSet,

@@ -1,7 +1,7 @@
 //! Commands that create, inspect, dump and load a whole Bloom filter.
 //!
 //! A `BF.SCANDUMP` cursor of 0 refers to the filter's metadata. Any other cursor is a byte offset
-//! into its body, plus one.
+//! into the filter's bit arrays, plus one.
 
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
@@ -144,8 +144,8 @@ pub(super) fn loadchunk(
     Ok(())
 }
 
-/// Returns the offset in the filter's body at which a dumped chunk of `length` bytes starts. The
-/// chunk must not span layers.
+/// Returns the offset in the filter's raw bytes at which a dumped chunk of `length` bytes starts.
+/// The chunk must not span layers.
 fn start_of_piece(filter: &Bloom, cursor: i64, length: usize) -> Result<usize, CommandError> {
     let cursor = usize::try_from(cursor).ok().filter(|it| *it >= length.max(1)).ok_or(BAD_DATA)?;
     match cursor.checked_sub(length + 1).and_then(|at| filter.rest_of_layer(at)) {

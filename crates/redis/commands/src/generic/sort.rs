@@ -4,7 +4,8 @@
 //! ```text
 //!  SORT ids BY weight_* GET name_* GET data_*->city
 //!
-//!  element 7 ─▶ weight_7: its place    name_7, field `city` of data_7: what is returned for it
+//!  element 7 ─▶ sorted by the value of weight_7
+//!            ─▶ returned as the value of name_7 and the field `city` of data_7
 //! ```
 use std::ops::Range;
 

@@ -1,8 +1,8 @@
 //! Geospatial commands, which operate on sorted sets whose scores encode coordinates.
 //!
 //! ```text
-//!  points   adds members with their points, and shows them
-//!  query    what all searches have in common
+//!  points   GEOADD, GEOPOS, GEODIST, GEOHASH
+//!  query    option parsing and replies shared by all searches
 //!  radius   GEORADIUS, GEORADIUSBYMEMBER
 //!  search   GEOSEARCH, GEOSEARCHSTORE
 //! ```

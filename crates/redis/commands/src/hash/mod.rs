@@ -1,12 +1,12 @@
 //! Commands for hashes, whose fields can expire individually.
 //!
 //! ```text
-//!  read     one field, several, or all
-//!  write    sets, counts and removes fields
+//!  read     reads one, several or all fields
+//!  write    sets, increments and removes fields
 //!  expiry   HEXPIRE, HTTL, HPERSIST …
 //!  lifetime HGETEX, HSETEX, HGETDEL
 //!  import   HIMPORT
-//!  fields   the arguments `FIELDS numfields field …`, and the deadlines of fields
+//!  fields   parses `FIELDS numfields field …` and field expiration times
 //! ```
 //!
 //! Expired fields are invisible to all commands.

@@ -30,8 +30,9 @@ impl<T> Results<T> {
         self.of_matches.iter().flatten().next_back()
     }
 
-    /// Writes the results to the reply. If a legacy path has no results, this fails with an error
-    /// whose message includes the text `other`.
+    /// Writes the results to the reply. Fails if a legacy path has no results. The error says that
+    /// the path is either missing or invalid, and `other` supplies the reason, such as
+    /// `not an array`.
     fn show(
         &self,
         reply: &mut Reply<'_>,

@@ -111,7 +111,8 @@ pub(super) fn parse_integer_argument(word: &[u8]) -> Result<i64, CommandError> {
     parse_i64(word).ok_or(CommandError::text("Couldn't parse as integer"))
 }
 
-/// Rejects a request with more than `most` arguments, including the command name.
+/// Rejects a request that has too many arguments. `most` is the maximum number, including the
+/// command name.
 pub(super) fn check_max_arguments(
     cx: &Context<'_, '_>,
     args: Args<'_>,

@@ -122,7 +122,7 @@ fn open<'k>(
     SetOperands::open(cx, keys, [ValueType::Set])
 }
 
-/// Combines the sets at `keys`. The result has at most `most` members.
+/// Combines the sets at `keys`. `most` limits the number of members in the result.
 fn combine<'k>(
     cx: &mut Context<'_, '_>,
     operation: Operation,

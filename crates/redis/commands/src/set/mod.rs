@@ -1,7 +1,7 @@
 //! Commands for sets, which are unordered collections of unique members.
 //!
 //! ```text
-//!  members   adds, removes, moves and shows members
+//!  members   adds, removes, moves and looks up members
 //!  random    SPOP, SRANDMEMBER
 //!  algebra   intersections, unions and differences of several sets
 //! ```

@@ -5,8 +5,8 @@
 //!  ranges    ZRANGE, its older forms, and ZRANGESTORE
 //!  bounds    counts and removes members between two bounds
 //!  algebra   unions, intersections and differences of several sets
-//!  pops      removes the first or the last members; may wait for them
-//!  moves     moves members to another set; may wait for them
+//!  pops      pops the lowest or highest members, optionally blocking
+//!  moves     moves members to another set, optionally blocking
 //!  browse    ZRANDMEMBER, ZSCAN
 //! ```
 

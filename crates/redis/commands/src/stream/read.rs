@@ -2,10 +2,10 @@
 //! ID argument selects what is returned:
 //!
 //! ```text
-//!  XREAD       $  ─▶ the last id at the time of the call, also if the command then waits
-//!  XREADGROUP  >  ─▶ entries that no consumer of the group has: they become pending. With `CLAIM`,
-//!                    before them those that have been pending for too long
-//!              id ─▶ pending entries of the consumer
+//!  XREAD       $  ─▶ entries added after the command was first called, even if it blocks
+//!  XREADGROUP  >  ─▶ entries not yet delivered to the group, which then become pending. With
+//!                    `CLAIM`, pending entries that have been idle long enough are returned first.
+//!              id ─▶ the consumer's own pending entries after that ID
 //! ```
 
 use aryavarth_acl::spec::CommandProperties;

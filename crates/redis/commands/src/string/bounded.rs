@@ -196,9 +196,11 @@ fn parse<N: Number>(what: &str, text: &[u8]) -> Result<N, CommandError> {
     N::parse(text).ok_or_else(|| CommandError::from_reason(format!("{what} is not {}", N::NAME)))
 }
 
-/// `INCREX key [BYINT n | BYFLOAT n] [LBOUND n] [UBOUND n] [SATURATE] [EX … | PX … | EXAT … | PXAT
-/// …
-/// | PERSIST] [ENX]`: replies with the new value, and with the amount by which it has changed.
+/// Runs `INCREX`, which replies with the new value and the amount by which it changed.
+///
+/// `INCREX key [BYINT n | BYFLOAT n] [LBOUND n] [UBOUND n] [SATURATE] [expiration] [ENX]`
+///
+/// The expiration option is one of `EX`, `PX`, `EXAT`, `PXAT` and `PERSIST`.
 fn increx(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let options = Options::parse(args.starting_at(2))?;
     match options.increment.unwrap_or(Increment::Integer(1)) {

@@ -3,12 +3,12 @@
 //!
 //! ```text
 //!            SET   GETEX   MSETEX
-//!  NX XX      ×              ×      one of these
-//!  IFEQ …     ×                     four, and no other of them
+//!  NX XX      ×              ×      ┐ at most one
+//!  IFEQ …     ×                     ┘ condition
 //!  GET        ×
-//!  KEEPTTL    ×              ×      one
-//!  PERSIST           ×              of
-//!  EX …       ×      ×       ×      these
+//!  KEEPTTL    ×              ×      ┐
+//!  PERSIST           ×              │ at most one expiration option
+//!  EX …       ×      ×       ×      ┘
 //! ```
 //!
 //! As in Redis, an option may be repeated, in which case the last occurrence wins.

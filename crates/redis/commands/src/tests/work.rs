@@ -161,7 +161,8 @@ fn a_few_random_elements_may_repeat() {
     });
 }
 
-/// Runs a stream command and asserts that it writes at most 8 records and `most` bytes.
+/// Runs a stream command and asserts that it writes at most 8 records. `most` is the limit on their
+/// total size in bytes.
 fn check_written(client: &mut Client<'_>, command: &str, most: u64) -> String {
     let words: Vec<&str> = command.split(' ').collect();
     let reply = client.run(&words);

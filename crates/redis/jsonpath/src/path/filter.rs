@@ -164,8 +164,8 @@ fn compare(
 /// of text grows with the compiled size, so an expression is charged according to the smallest
 /// class that it fits in.
 const PROGRAM_SIZES: [usize; 3] = [4 << 10, 64 << 10, 1 << 20];
-/// The cost of matching one byte of text, in steps, is the size of the compiled regular expression
-/// divided by this value.
+/// Scales the cost of regular expression matching. Each byte of input costs `size /
+/// PROGRAM_BYTES_PER_STEP` steps, where `size` is the size of the compiled expression in bytes.
 const PROGRAM_BYTES_PER_STEP: usize = 2 << 10;
 /// A regex match that costs more steps than this runs incrementally, so that the caller can
 /// interrupt it.

@@ -76,7 +76,8 @@ impl CommittedElements<'_> {
         Some((record, record.batch.filter(|batch| state.is_uncommitted(batch.number))))
     }
 
-    /// Runs `read` on the index, and caches the record that it used.
+    /// Runs `read` without consulting the record cache, and then caches the record that `read`
+    /// used.
     #[inline]
     pub(super) fn read_and_cache<T>(
         &self,
@@ -95,8 +96,9 @@ impl CommittedElements<'_> {
 
     /// Panics if the cache and the index disagree about the record in which `key` belongs.
     fn assert_cache_matches_index(&self, state: &mut QueueState, id: CollectionId, key: &[u8]) {
-        // A real node may lose its leadership and apply the new leader's writes during a command.
-        // Raft rejects the batch of that command, so a difference would be harmless.
+        // Outside a simulation, a node may lose its leadership and apply the new leader's writes
+        // during a command, so the cache may differ from the index. That is harmless, because Raft
+        // then rejects the command's batch.
         let may_differ = state.term() != Term(0) && !clock::is_simulated();
         if may_differ || self.waiting == DiskWaitPolicy::Refused {
             return;
@@ -139,15 +141,16 @@ impl ElementBlockReader<'_> {
             take(key, value)
         })?;
         if let Some(copy) = &mut copy {
-            // A command that works past the end of a block is probably at the end of a queue. The
-            // next one can use the cached block only if it knows that no other record follows.
+            // A search for a key past the end of a block usually means that the collection is being
+            // used as a queue. Record whether this is the last block, because only then can later
+            // commands use the cached copy for such keys.
             copy.is_last = ends_before_sought && self.is_last_in_part(record).unwrap_or(false);
         }
         Ok(taken)
     }
 
-    /// Returns whether no record follows `record` in its part of the collection. A record whose
-    /// removal is uncommitted still counts as following.
+    /// Returns whether `record` is the last record in its part of the collection. Returns `false`
+    /// if a later record has been removed but that removal has not been committed yet.
     fn is_last_in_part(&self, record: &Record<'_>) -> Result<bool> {
         let [from, to] = match record {
             Record::Changed(record) => rest_of_part(record.key),

@@ -42,8 +42,8 @@ enum RemainingWork {
     Nothing,
     /// The element must be written or removed as a record of its own.
     Single,
-    /// The element was removed from its block together with `additional` others, and the block must
-    /// be merged if `fill` is low.
+    /// The element was removed from its block. `additional` is the number of other elements that
+    /// were removed with it. If `fill` is low, the block should be merged with a neighbor.
     AfterRemoval {
         additional: usize,
         fill: FillLevel,
@@ -66,9 +66,10 @@ impl CommittedElements<'_> {
         self.stage_run(state, element, change, &[], edit).map(drop)
     }
 
-    /// Like [`stage`](Self::stage), but a removal also takes the leading elements of `following`
-    /// that are in the same block, so that the block is rewritten only once. `following` holds key
-    /// suffixes from the same part of the collection. Returns how many of them were removed.
+    /// Like [`stage`](Self::stage), but can remove several elements while rewriting their block
+    /// only once. `following` lists the key suffixes of further elements to remove from the same
+    /// part of the collection. They are removed in order, for as long as they are in the same block
+    /// as `key`. Returns the number of these additional removals.
     pub fn stage_run(
         &self,
         state: &mut QueueState,

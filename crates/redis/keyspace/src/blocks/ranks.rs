@@ -4,9 +4,9 @@
 //! counts. A command adjusts the sums to account for records with uncommitted changes:
 //!
 //! ```text
-//!  store       9   7   8       6      elements of each record; the index has their sums
-//!  changed         8       3   0
-//!  a command   9   8   8   3
+//!  store       9   7   8       6      element count of each stored record
+//!  changed         8       3   0      counts after uncommitted writes
+//!  a command   9   8   8   3          counts that the command sees
 //! ```
 
 use std::ops::Range;

@@ -1,8 +1,8 @@
 //! Copies elements from either end of a key range, merging stored records with uncommitted ones.
 //!
 //! ```text
-//!  stored      a   c   e   g       read together, as far as they have enough elements
-//!  changed         c'    f         replaces c
+//!  stored      a   c   e   g       read in bulk until enough elements are found
+//!  changed         c'    f         c' replaces c, and f is new
 //! ```
 
 use aryavarth::{IndexedRecord, RangeEnd};
@@ -49,8 +49,8 @@ impl Scan<'_> {
     }
 }
 
-/// Copies up to `wanted` elements from the block in which a scan starts. Returns whether the block
-/// had enough elements to fill the buffer.
+/// Copies elements from the block in which a scan starts. `wanted` is the maximum number to copy.
+/// Returns whether the block had enough elements to fill the buffer.
 pub(super) fn fill_from_block(
     block: &CachedRecord,
     keys: ElementKeyRange<'_>,
@@ -65,8 +65,8 @@ pub(super) fn fill_from_block(
 }
 
 impl<'b> ElementBlockReader<'b> {
-    /// Fills the buffer with up to `wanted` elements, and with at least one unless the range is
-    /// empty. Returns whether more elements may follow.
+    /// Fills the buffer with elements from a key range, and returns whether more may follow.
+    /// `wanted` is the maximum number to copy. At least one is copied unless the range is empty.
     pub fn scan(
         &self,
         keys: ElementKeyRange<'_>,

@@ -76,8 +76,8 @@ impl Subject {
         self.model.extend(value.map(|value| (key, value)));
     }
 
-    /// Removes the first of `keys` and the following ones that share its block. Returns the number
-    /// of removed elements.
+    /// Removes the first element in `keys`, and continues through `keys` for as long as the
+    /// elements are in the same block. Returns the number of removed elements.
     fn remove_run(&mut self, keys: &[Vec<u8>]) -> usize {
         let Some((first, rest)) = keys.split_first() else { return 0 };
         self.check_cached_reads(first);
@@ -93,7 +93,8 @@ impl Subject {
         additional + 1
     }
 
-    /// Reads at `key` in one of the ways that a write command can, which uses and fills the cache.
+    /// Performs one of the reads that a write command can make at `key`, in order to exercise the
+    /// record cache.
     fn check_cached_reads(&self, key: &Vec<u8>) {
         let committed = CommittedElements::latest(&self.elements);
         let state = &mut self.queue.lock();

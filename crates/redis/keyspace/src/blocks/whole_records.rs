@@ -5,8 +5,8 @@ use aryavarth::RangeEnd;
 use super::{ElementBlockReader, ElementKeyRange, Record, Result};
 
 impl ElementBlockReader<'_> {
-    /// Returns the keys and element counts of the first `most` records that start within a range.
-    /// The last of them may also hold elements beyond the end of the range.
+    /// Returns the key and element count of each record that starts within a range. `most` limits
+    /// the number of records. The last record may also hold elements beyond the end of the range.
     pub fn record_keys(
         &self,
         keys: ElementKeyRange<'_>,

@@ -2,7 +2,7 @@
 //! shared by all replicas.
 //!
 //! ```text
-//!  freed … │ piece │ piece │ pie      each piece but the last is full
+//!  freed … │ chunk │ chunk │ chu      every chunk except the last is full
 //!          start                end   offsets count all bytes that were ever added
 //! ```
 

@@ -7,8 +7,8 @@
 //!
 //! ```text
 //!  batch:  effects │ record │ record │ span │ head   in the keyspace `changes`
-//!                      ▲                 └ the last position; the next record names it as its predecessor
-//!  CHANGES position ───┘ reads on while each record names the one before it
+//!                      ▲                 └ holds the latest position
+//!  CHANGES position ───┘ reads records until the chain ends or breaks
 //! ```
 //!
 //! Each shard has its own stream, and records expire after `changes-keep`. The server's `consumers`

@@ -120,8 +120,8 @@ impl ChangeStream {
     }
 }
 
-/// Appends the record's changes that follow `after` and match the query. Returns the last position
-/// examined.
+/// Appends the changes in a record that match the query, skipping those at or before the position
+/// given in `after`. Returns the last position examined.
 fn add_changes(
     record: &ChangeRecord<'_>,
     after: ChangeStreamPosition,

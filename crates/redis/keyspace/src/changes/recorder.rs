@@ -237,9 +237,9 @@ fn asks_for_head(batch: &WriteBatch, shard: ShardId) -> bool {
     leading_head(batch, shard) == Some(WriteEffect::Remove)
 }
 
-/// If `batch` is the second of the two [batches that bracket a
-/// change](ChangeStream::unbatched_change_markers), returns its write that restores the head record
-/// of the change stream.
+/// Returns the write that restores the change stream's head record, if `batch` starts with one.
+/// This identifies the [marker batch](ChangeStream::unbatched_change_markers) that is committed
+/// after a change that bypassed the write batches.
 fn restored_head(batch: &WriteBatch, shard: ShardId) -> Option<WriteEffect<'_>> {
     leading_head(batch, shard).filter(|effect| *effect != WriteEffect::Remove)
 }

@@ -9,7 +9,7 @@
 //!  offsets     1    15               120    134             200
 //!  spans       │PING│ MULTI … EXEC   │ PING │               │
 //!  records           7-1, 7-2                9-1
-//!  ids         └── of the first leader ─────┴─ of the next ─┘
+//!  ids         └── first leader's ID ───────┴─ next leader ─┘
 //! ```
 //!
 //! # Invariants

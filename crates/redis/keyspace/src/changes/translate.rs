@@ -3,7 +3,7 @@
 //! ```text
 //!  operations   root a      element      root b     removal c
 //!  notes        covered     covered      -          -
-//!  commands     HSET a …    RPUSH x …    SET b …    DEL c        more than one: in MULTI … EXEC
+//!  commands     HSET a …    RPUSH x …    SET b …    DEL c        wrapped in MULTI … EXEC
 //! ```
 //!
 //! The batch's operations determine what has changed, and the attached notes only describe some of

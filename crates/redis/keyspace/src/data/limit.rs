@@ -51,8 +51,8 @@ impl Data {
         self.limit.is_index_over_hard_limit(self)
     }
 
-    /// Returns the number of entries above which the index
-    /// [overflows](Data::is_index_over_hard_limit).
+    /// Returns the index's [hard limit](Data::is_index_over_hard_limit), as a number of entries.
+    /// Above this limit, even loaded or replicated data is rejected.
     pub fn index_hard_limit(&self) -> u64 {
         self.limit.index_hard_limit()
     }

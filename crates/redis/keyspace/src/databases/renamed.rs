@@ -2,8 +2,8 @@
 //! standalone store is converted for use in a cluster.
 //!
 //! ```text
-//!  single server:  RENAME a b    b ─▶ root ─▶ elements in the slot of `a`
-//!  here:                         b ─▶ root ─▶ copies in the slot of `b`
+//!  standalone:     RENAME a b    b ─▶ root ─▶ elements in the slot of `a`
+//!  after this step:              b ─▶ root ─▶ copies in the slot of `b`
 //! ```
 //!
 //! On a standalone server, `RENAME` rewrites only the root record, so in a cluster the elements

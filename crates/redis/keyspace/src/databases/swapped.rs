@@ -85,8 +85,8 @@ fn moving_databases(store: &KvStore) -> Vec<String> {
     names.filter(|name| is_of_database(name)).map(str::to_owned).collect()
 }
 
-/// Finds the server-owned keyspace that currently has the keyspace number meant for `database`, and
-/// returns its name.
+/// Each database is meant to use a specific keyspace number. Returns the name of the keyspace that
+/// currently has the number for `database`, ignoring keyspaces that the server does not own.
 fn holder_of(store: &KvStore, database: Database) -> Result<Option<String>> {
     for name in store.keyspaces_with_estimated_len().into_iter().map(|keyspace| keyspace.name) {
         if is_of_database(name.strip_prefix(MOVING).unwrap_or(&name))
@@ -98,8 +98,8 @@ fn holder_of(store: &KvStore, database: Database) -> Result<Option<String>> {
     Ok(None)
 }
 
-/// Moves the keys of a database into the keyspace that is created with the `moving-` prefix,
-/// swapping the names of the two keyspaces. Returns the new name of the vacated keyspace.
+/// Moves a database to another keyspace. This opens the keyspace `moving-<name>`, swaps the names
+/// of the two keyspaces, and then moves the keys. Returns the new name of the emptied keyspace.
 fn move_database(store: &KvStore, name: &str) -> Result<String> {
     // Check for corruption before starting the move. Once the move has started, a corrupt record
     // would cause it to fail, and every later startup would then fail as well.

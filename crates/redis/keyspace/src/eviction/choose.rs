@@ -2,8 +2,8 @@
 //! compared with the keys of all databases, never just with its neighbors in the log.
 //!
 //! ```text
-//!  a round ─┬─ keeps the keys with the lowest ranks ─▶ at its end: victims, lowest rank first
-//!           └─ samples all ranks ─▶ a bound ─▶ in the next round, keys below it are victims at once
+//!  a round ─┬─ keeps the keys with the lowest ranks ─▶ evicted after the round, lowest first
+//!           └─ samples all ranks ─▶ threshold ─▶ the next round selects keys below it immediately
 //! ```
 //!
 //! Each round aims to select the lowest-ranked eighth of the keys. If that is too many to hold in

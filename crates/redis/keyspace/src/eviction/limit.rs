@@ -7,11 +7,11 @@
 //! eviction policy:
 //!
 //! ```text
-//!  no cache   size > maxmemory, or index > room ──▶ Refused: -OOM
-//!             files in memory > room ──────────────▶ Refused: -OOM
-//!  a cache    above a limit by more than a margin ─▶ Waiting: for the eviction
-//!             the volume is nearly full ───────────▶ Waiting: for compaction
-//!             nothing can be evicted ──────────────▶ Refused: -OOM
+//!  not a cache   over maxmemory or the index limit ───▶ rejected with -OOM
+//!                in-memory files over their limit ────▶ rejected with -OOM
+//!  cache         over a limit by more than a margin ──▶ waits for eviction
+//!                disk nearly full ────────────────────▶ waits for compaction
+//!                over a limit, with nothing to evict ─▶ rejected with -OOM
 //! ```
 //!
 //! The dataset can therefore overshoot the limit by the writes in flight plus whatever clients
@@ -36,7 +36,7 @@ use crate::eviction::volume::{self, DiskSpaceShortage};
 /// Commands that add data wait while the dataset exceeds its limit by more than `1 / MARGIN` of
 /// that limit.
 const MARGIN: u64 = 32;
-/// The index overflows when it exceeds its limit by more than `1 / OVERFLOW` of that limit.
+/// Sets the index's hard limit, which is its normal entry limit plus `1 / OVERFLOW` of that limit.
 const OVERFLOW: u64 = 4;
 /// Maximum time that writes wait for the first measurement of the dataset's size. They only wait if
 /// the dataset might exceed its limit.

@@ -6,9 +6,9 @@
 //! the dataset at startup, or when a limit is first set.
 //!
 //! ```text
-//!  size > maxmemory ─▶ choose: a walk along the log ─▶ remove: a batch of the write path ─▶ committed
-//!                          ▲ marks of the keys             └▶ events, invalidations
-//!                      uses: each command that uses a key
+//!  size > maxmemory ─▶ scan the log to select keys ─▶ remove them in a write batch ─▶ committed
+//!                          ▲ per-key access marks          └▶ events, invalidations
+//!                      updated whenever a command accesses a key
 //! ```
 //!
 //! Evictions are ordinary logged writes, so evicted keys do not reappear after a crash. In a
@@ -60,11 +60,12 @@ const COUNTED_AT_ONCE: usize = 4096;
 /// Maximum number of eviction batches in flight. Each one costs a disk sync or a round trip to
 /// other nodes.
 const BATCHES: usize = 16;
-/// Number of fruitless passes over the log after which the evictor concludes that nothing can be
-/// evicted. One is not enough, because victims may be modified before they are removed.
+/// Number of log scans that may evict nothing before the evictor concludes that no key can be
+/// evicted. One scan is not enough, because the selected keys may be modified before they are
+/// removed.
 const MAX_FRUITLESS_ROUNDS: u32 = 10;
-/// Number of fruitless passes over the log after which the next pass is delayed, to let in-flight
-/// writes complete.
+/// Number of log scans that may evict nothing before the next scan is delayed. The delay lets
+/// in-flight writes complete.
 const QUICK_ROUNDS: u32 = 2;
 /// How long commands wait for other nodes to evict keys. This applies when all evictable keys are
 /// in shards that other nodes lead.

@@ -2,9 +2,9 @@
 //! client keys.
 //!
 //! ```text
-//!  the store reports each record that comes or goes ─┬─ key ─────▶ sum of its keyspace
-//!                                                    │                 ▲ while it has a root
-//!                                                    └─ element ─▶ sum of its collection
+//!  the store reports each added or removed record ───┬─ key ─────▶ keyspace total
+//!                                                    │                 ▲ while its root exists
+//!                                                    └─ element ─▶ collection total
 //! ```
 //!
 //! A large collection counts towards its keyspace only while it has a root record, so deleting the

@@ -8,7 +8,7 @@
 //!  ChangeCommands::partial_update(cx, key, |it| it.push(end, items))   the commands, if needed
 //!      .record_writes(cx, |cx| …)                                      the writes they describe
 //!
-//!  any other write ─▶ its whole value: SET, RESTORE or DEL
+//!  any other write ─▶ replicated as a whole value with SET, RESTORE or DEL
 //! ```
 //!
 //! The commands are deterministic: they name any randomly chosen members, and give deadlines as
@@ -211,8 +211,8 @@ fn end(cx: &mut Context<'_, '_>, commands: Option<EncodedCommands>) {
     }
 }
 
-/// Records that the open change has started writing, and returns its extent. Returns `None` if no
-/// change is open.
+/// Records that the change being described for replicas has started writing, and returns its
+/// `ChangeExtent`. Returns `None` if no change is being described.
 fn begin_write(cx: &mut Context<'_, '_>) -> Option<ChangeExtent> {
     let notes = cx.queue().annotations().len();
     let change = cx.access.current_change()?;

@@ -165,8 +165,8 @@ impl<'s> Elements<'_, '_, 's> {
         self.finish_read(result)
     }
 
-    /// Returns whether reads go through the cached records of the open collection. Only write
-    /// commands use them, so that readers do not evict the records that are about to change.
+    /// Returns whether reads use the write queue's cache of collection records. Only write commands
+    /// use this cache, so that read-only commands do not evict records that are about to change.
     #[inline]
     fn reads_for_update(&self) -> bool {
         self.cx.spec.may_write() && self.cx.sees_uncommitted_writes()

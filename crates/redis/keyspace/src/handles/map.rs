@@ -87,7 +87,8 @@ struct Packed<C: PackedCollection> {
     bytes: Vec<u8>,
     /// The decoded collection, which supersedes `bytes` once it exists.
     table: Option<Box<C::Table>>,
-    /// Whether the command names too many elements to search the bytes for each of them.
+    /// Whether to decode the collection into a table for lookups. This is set when the command
+    /// accesses so many elements that a linear search for each would be too slow.
     prefers_table: bool,
 }
 
@@ -199,8 +200,8 @@ impl<'k, C: PackedCollection> CollectionMap<'k, C> {
         })
     }
 
-    /// Returns the key, and the length of a value that would take as much room in a batch as the
-    /// unsaved changes. Commands that write two collections check both sizes before writing either.
+    /// Returns the key and an estimate of the batch space that the unsaved changes need, in bytes.
+    /// Commands that write two collections check both sizes before writing either.
     pub fn unsaved_size(&mut self) -> (&'k [u8], usize) {
         let bytes = match &mut self.storage {
             Storage::Packed(packed) => packed.encode().len(),

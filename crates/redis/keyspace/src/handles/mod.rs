@@ -6,12 +6,12 @@
 //! writes, limits and notifications.
 //!
 //! ```text
-//!  cx.sorted_set(key).rank(member, direction)?     a handle for each type, which hides how a value is stored:
-//!                                                  in one record, or with a record for each element
+//!  cx.sorted_set(key).rank(member, direction)?     the same call works whether the value
+//!                                                  is stored in one record or in many
 //!
-//!  handle ─▶ open   is the key reserved? may this user use it?
-//!         ─▶ read   uncommitted effects of the queue, then the store
-//!         ─▶ write  limits ─▶ the open batch: effects, and what clients are notified of
+//!  handle ─▶ open   reject reserved keys and check the user's permissions
+//!         ─▶ read   search the queue's uncommitted writes, then the store
+//!         ─▶ write  check limits ─▶ add the writes and their notifications to the open batch
 //! ```
 //!
 //! | folder | contents |

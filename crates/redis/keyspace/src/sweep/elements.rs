@@ -12,7 +12,8 @@ use crate::blocks::{BufferedElement, CommittedElements, ElementBuffer, ElementUp
 use crate::bookkeeping::BookkeepingBatch;
 use crate::error::CommandError;
 
-/// Returns the keys of up to `most` committed elements in a range, and whether more may follow.
+/// Returns the keys of the committed elements in a range, and whether more may follow. `most`
+/// limits the number of keys.
 pub(super) fn keys_in_range(
     data: &Data,
     keys: &Range<Vec<u8>>,

@@ -136,8 +136,8 @@ fn notes(data: &Data, id: CollectionId) -> Result<Vec<BatchAnnotation>, CommandE
     let root = reader.read(key, |entry| CollectionId::from_root(entry.value))?;
     if root.flatten() == Some(id) {
         if observed.observes_all_batches() {
-            // Invalidate the key for clients that track it. Also note that `describe` already
-            // accounts for the element changes.
+            // Invalidate the key for clients that track it. `CoveredElements` keeps this change
+            // from being replicated a second time, because `describe` already generates its `HDEL`.
             notes.extend([
                 BatchAnnotation::Changed { keyspace, key: key.into() },
                 BatchAnnotation::CoveredElements,

@@ -5,8 +5,8 @@
 //! removes them. It can be interrupted at any point, because the next sweep finds whatever is left.
 //!
 //! ```text
-//!  DEL key ─▶ removes the root: one record
-//!  sweep   ─▶ finds collections whose key has no root, or another one ─▶ removes their elements
+//!  DEL key ─▶ removes only the root record
+//!  sweep   ─▶ finds collections that no key refers to ─▶ removes their elements
 //! ```
 //!
 //! Checking a live collection costs one index search and one read of its root, without a lock. A

@@ -1,8 +1,8 @@
 //! Cleans up the pending entries left behind by deleted groups and consumers of large streams.
 //!
 //! ```text
-//!  XGROUP DESTROY s g ─▶ removes the group, and adds a removed list: two records
-//!  sweep              ─▶ removes the pending entries of the list, and then the list
+//!  XGROUP DESTROY s g ─▶ removes the group and writes a marker that flags its pending list
+//!  sweep              ─▶ removes the entries in that pending list, and then the marker
 //! ```
 //!
 //! Commands ignore these entries, and never add new ones to a list that is marked as removed.

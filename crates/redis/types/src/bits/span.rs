@@ -4,7 +4,7 @@
 //! ```text
 //!  value    0000 ffff 0000 0000 ffff
 //!  parts    │    ffff │         ffff       missing parts contain only zeros
-//!  range         ───────────              needs only the first part
+//!  range         ───────────              overlaps only the first stored part
 //! ```
 //!
 //! A value stored in one piece is treated as a single part, so both layouts give the same results.

@@ -5,9 +5,9 @@
 //! the middle, or if the elements are ordered by hash, the block is split in half.
 //!
 //! ```text
-//!  a full block   b c d e      + f ─▶ b c d e │ f       only the new block is written
-//!                              + a ─▶ a │ b c d e       so the blocks of a queue are full
-//!                              + x ─▶ b c │ x d e       for a name, or a place within
+//!  a full block   b c d e      + f ─▶ b c d e │ f       append: only the new block is written
+//!                              + a ─▶ a │ b c d e       prepend: the old block stays full
+//!                              + x ─▶ b c │ x d e       middle or hash order: split in half
 //! ```
 
 use aryavarth::WriteBatch;
@@ -87,9 +87,12 @@ impl BlockEdit {
         Some(())
     }
 
-    /// Removes the element with `suffix`, if present, and then the `following` elements for as long
-    /// as they are in this block and in ascending order. Returns how many of `following` were
-    /// removed, and how full the block is afterwards.
+    /// Removes the element with the key suffix `suffix`, if it is present. `following` lists
+    /// further suffixes to remove. They are processed until one is missing from this block or is
+    /// out of order.
+    ///
+    /// Returns the number of further elements that were removed, and how full the block is
+    /// afterwards.
     pub fn remove(
         &mut self,
         (key, old): Keyed<'_>,

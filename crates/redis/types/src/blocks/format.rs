@@ -260,8 +260,9 @@ impl<'b> Block<'b> {
         into.extend_from_slice(rest);
     }
 
-    /// Writes a copy of the block in which the elements at `numbers` are replaced by `item`.
-    /// Returns `None` if the item does not fit the block's shared encoding.
+    /// Writes a copy of the block in which a range of elements is replaced by `item`. `numbers` is
+    /// the range of indexes to replace. Returns `None` if the item does not fit the block's shared
+    /// encoding.
     pub(super) fn splice(
         &self,
         numbers: Range<usize>,

@@ -19,8 +19,9 @@ const COLLECTED: usize = 64 * MAX_BLOCK_LENGTH;
 /// A callback that receives the key and the write operation for each record.
 pub type RecordCallback<'e> = dyn FnMut(&[u8], WriteEffect<'_>) + 'e;
 
-/// Returns the shortest separator key for a block that starts with the suffix `next_suffix` and
-/// follows the suffix `previous_suffix`. `key` identifies the collection part.
+/// Returns the shortest key that separates two adjacent blocks. `previous_suffix` is the last key
+/// suffix before the boundary, and `next_suffix` is the first one after it. `key` supplies the
+/// collection's key prefix.
 pub(super) fn separator_key(key: &[u8], previous_suffix: &[u8], next_suffix: &[u8]) -> Vec<u8> {
     [
         part_prefix(key),

@@ -30,7 +30,7 @@ impl Fingerprint {
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Layer {
-    /// The byte offset of this layer's bit array within the value's body.
+    /// The byte offset at which this layer starts in the concatenated bit arrays of all layers.
     pub start: usize,
     pub length: usize,
     pub items: u64,
@@ -99,7 +99,7 @@ impl Layer {
     }
 
     /// Returns the positions of the bits that `item` hashes to. Each position is a byte offset in
-    /// the filter's body and a bit mask within that byte.
+    /// the filter's concatenated bit arrays and a bit mask within that byte.
     fn places(&self, item: Fingerprint) -> impl Iterator<Item = (usize, u8)> {
         (0..u64::from(self.hash_function_count())).map(move |number| {
             let bit = item.first.wrapping_add(number.wrapping_mul(item.step)) % self.bit_count();

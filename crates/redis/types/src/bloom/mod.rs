@@ -38,7 +38,7 @@ impl Default for Parameters {
     }
 }
 
-/// The metadata of a Bloom filter. Its bit arrays are stored separately, in the value's body.
+/// The metadata of a Bloom filter. It does not include the bit arrays, which are stored separately.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Bloom {
     /// The filter's layers, oldest first. There is always at least one.

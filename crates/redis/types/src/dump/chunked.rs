@@ -1,4 +1,5 @@
-//! Reads the body of a module-type value, such as a Bloom filter, in bounded pieces.
+//! Reads the bulk data (the *body*) of a module-type value, such as the bit arrays of a Bloom
+//! filter, in pieces of bounded size.
 
 use std::io;
 use std::ops::Range;
@@ -8,7 +9,7 @@ use crate::elements::{CollectionId, CollectionPart, encode_position_suffix};
 use crate::module::{CHUNK, ModuleValue, ModuleValueHeader, copy_chunk};
 use crate::rdb::Object;
 
-/// A value of a module type whose body is stored in chunks.
+/// A module-type value whose bulk data, such as a Bloom filter's bit arrays, is stored in chunks.
 pub struct ChunkedModuleValue<'r> {
     reader: &'r DumpReader,
     id: CollectionId,

@@ -27,7 +27,8 @@ pub(crate) const LENGTH: usize = 1 + 2 + 8;
 const EXPIRING_LENGTH: usize = LENGTH + 8 + 8;
 
 impl CollectionId {
-    /// Encodes the plain root record, which is stored as the value of the client's key.
+    /// Encodes the metadata that is stored under a large collection's key, without the optional
+    /// expiration times and encoding state.
     pub fn encode_plain_root(self) -> [u8; LENGTH] {
         let mut root = [FORM; LENGTH];
         root[1..3].copy_from_slice(&self.slot_tag);

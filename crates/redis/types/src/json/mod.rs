@@ -19,9 +19,9 @@ use crate::types::{TypeInfo, is_module, is_root};
 const CBOR_VERSION: u16 = 4;
 /// Upper bound on the bytes of JSON text produced per byte of CBOR. The worst case is 16-bit
 /// floats.
-const TEXT_OF_CBOR_BYTE: usize = 10;
+const MAX_CBOR_EXPANSION: usize = 10;
 /// Upper bound on the factor by which JSON text can grow when it is normalized.
-const TEXT_OF_JSON_BYTE: usize = 4;
+const MAX_JSON_EXPANSION: usize = 4;
 
 /// A JSON document, held as compact text.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,7 +39,7 @@ impl Json {
     pub fn max_loadable_text_length(memory: u64) -> u64 {
         // `read_rdb` needs memory for the input, its normalized text and the encoded value.
         // Subtract a margin, because the reader rounds small reservations up to 1 MiB.
-        memory.saturating_sub(2 << 20) / (TEXT_OF_JSON_BYTE as u64 + 2)
+        memory.saturating_sub(2 << 20) / (MAX_JSON_EXPANSION as u64 + 2)
     }
 
     pub fn record_length(text_length: usize) -> usize {
@@ -71,10 +71,10 @@ impl DataType for Json {
             // Normalizing can expand the text. The worst case is `1e15`, which becomes
             // `1000000000000000.0`.
             Json::RDB_VERSION => from
-                .reserve_memory(TEXT_OF_JSON_BYTE * bytes.len())
+                .reserve_memory(MAX_JSON_EXPANSION * bytes.len())
                 .and_then(|()| compact::from_text(&bytes)),
             CBOR_VERSION => {
-                from.reserve_memory(TEXT_OF_CBOR_BYTE * bytes.len())?;
+                from.reserve_memory(MAX_CBOR_EXPANSION * bytes.len())?;
                 compact::from_cbor(&bytes)
             }
             _ => None,

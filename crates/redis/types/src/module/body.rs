@@ -1,4 +1,5 @@
-//! Caches the chunks of a module value's body while a command reads and modifies it.
+//! Caches chunks of a module value's bulk data (its *body*) while a command reads and modifies
+//! them.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,7 +8,8 @@ use std::ops::Range;
 use super::patch::{ChunkPatch, PATCH_OFFSET};
 use super::stored::{CHUNK, nonzero_chunks};
 
-/// Random access to the body of a module-type value. Bytes that were never written read as zeros.
+/// Random access to the bulk data of a module-type value, such as the bit arrays of a Bloom filter.
+/// Bytes that were never written read as zeros.
 pub trait ModuleBody {
     type Error;
 

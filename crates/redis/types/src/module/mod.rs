@@ -6,8 +6,8 @@
 //! parameters in the state and its bit arrays in the body.
 //!
 //! ```text
-//!  state   what the type decodes. Each change writes all of it.
-//!  body    optional bytes, at first zeros. A change writes only the chunks that it touches.
+//!  state   decoded by the type, and rewritten in full on every change
+//!  body    optional bulk data, initially all zeros; only modified chunks are rewritten
 //! ```
 //!
 //! The `stored` submodule defines the record formats, and `body` tracks a command's changes. Both
@@ -53,8 +53,8 @@ pub trait DataType: Sized {
 
     fn encode(&self) -> Vec<u8>;
 
-    /// Returns the length of the value's body, at most [`MAX_BODY`] bytes. A body may grow but
-    /// never shrinks.
+    /// Returns the length of the value's bulk data (its *body*), at most [`MAX_BODY`] bytes. A body
+    /// may grow but never shrinks.
     fn body_length(&self) -> usize {
         0
     }

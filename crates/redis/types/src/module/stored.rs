@@ -23,17 +23,18 @@ use crate::types::ModuleType;
 /// Length of a chunk, in bytes.
 pub const CHUNK: usize = 512;
 pub const CHUNKS: PrimaryPartRange = PrimaryPartRange::only(CollectionPart::Body);
-/// The body of a module-type value is always stored inline in its key's record if it is at most
-/// this many bytes long.
+/// Size in bytes up to which a module value's bulk data is always stored in its key's record,
+/// rather than in separate chunks.
 pub const MAX_INLINE_BODY_LENGTH: usize = 700;
-/// Maximum body length in bytes, chosen so that a packed value and its `DUMP` payload stay below
-/// 512 MiB.
+/// Maximum length of a module value's bulk data, in bytes. It is chosen so that the encoded value
+/// and its `DUMP` payload stay below 512 MiB.
 pub const MAX_BODY: usize = 511 << 20;
 /// Approximate size in bytes of a command that loads one chunk, excluding the key and the chunk
 /// itself.
 const COMMAND_OVERHEAD: usize = 64;
 
-/// The type, state and body length of a module-type value, without the body itself.
+/// The metadata of a module-type value: its type, its encoded state and the length of its bulk
+/// data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ModuleValueHeader<'a> {
     pub module_type: ModuleType,
@@ -98,8 +99,8 @@ impl<'a> ModuleValueHeader<'a> {
     }
 
     /// Returns whether to send this value as [commands](ModuleValueHeader::restore_commands) that
-    /// each load one chunk. This requires that the type supports such commands, and that sending
-    /// `chunks` of them takes fewer bytes than sending the whole value.
+    /// each load one chunk. The type must support such commands, and together they must be smaller
+    /// than the whole value. `chunks` is the number of chunks to send.
     pub fn should_restore_in_chunks(self, key: &[u8], chunks: u64) -> bool {
         let length = chunks.saturating_mul((CHUNK + key.len() + COMMAND_OVERHEAD) as u64);
         self.module_type.functions().loader.is_some() && length < self.body_length as u64
@@ -205,10 +206,12 @@ pub(crate) fn chunk_start(chunk: ElementRef<'_>) -> Option<usize> {
     (is_valid && start < MAX_BODY).then_some(start - start % CHUNK)
 }
 
-/// Copies the bytes of a chunk that overlap `destination` into `destination`, which starts at
-/// offset `body_offset` of the value's body. If the element is a patch, it is applied to
-/// `destination` instead, so the chunk that it patches must have been copied first. Returns `None`
-/// if the element is malformed or does not overlap `destination`.
+/// Copies a stored chunk into `destination`, which holds the value's bulk data starting at
+/// `body_offset`. Only the overlapping bytes are copied.
+///
+/// The element may also be a patch, which is a list of bits to flip. In that case, its chunk must
+/// already have been copied. Returns `None` if the element is malformed or does not overlap
+/// `destination`.
 pub(crate) fn copy_chunk(
     chunk: ElementRef<'_>,
     body_offset: usize,

@@ -6,7 +6,7 @@
 //!  -- …
 //!  local aliases = {"a"}
 //!  local command = {"FT.CREATE", "books", "SCHEMA", "title", "TEXT"}
-//!  redis.register_function{…}          returns both
+//!  redis.register_function{…}          a function that returns `aliases` and `command`
 //! ```
 
 use std::borrow::Cow;

@@ -49,7 +49,8 @@ fn has_room(out: &[u8], more: usize, longest: usize) -> Option<()> {
     (more <= longest - out.len()).then_some(())
 }
 
-/// Appends a copy of `length` bytes that begin `back` bytes before the end.
+/// Expands an LZF back-reference by appending `length` bytes of earlier output. `back` is their
+/// distance from the end of the output.
 fn repeat(out: &mut Vec<u8>, back: usize, length: usize) -> Option<()> {
     let start = out.len().checked_sub(back)?;
     let mut left = length;

@@ -15,10 +15,15 @@
 //! As in Redis, `RESTORE` ignores any bytes between the value and the version.
 //!
 //! ```text
-//!  string   lengths and strings          listpack, ziplist   packed elements; also intset and zipmap
-//!  read     a value of any type          stream              the streams among them
-//!  write    the same, written            object              the result: plain data
-//!  file     a whole file, such as dump.rdb   module             the values of module types
+//!  string     encodes and decodes lengths and strings
+//!  listpack   decodes listpacks
+//!  ziplist    decodes ziplists, intsets and zipmaps
+//!  read       decodes a value of any type
+//!  write      encodes a value of any type
+//!  stream     encodes and decodes streams
+//!  module     encodes and decodes module-type values
+//!  object     represents decoded values as plain data
+//!  file       reads and writes whole files, such as dump.rdb
 //! ```
 
 mod crc64;

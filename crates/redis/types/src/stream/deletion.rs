@@ -2,10 +2,10 @@
 //!
 //! ```text
 //!  entries    1   2   3   4   5
-//!  group a    ·   p   ·   · │         p: pending; │: the last id of the group
+//!  group a    ·   p   ·   · │         p: pending; │: the group's last delivered ID
 //!  group b    ·   ·   · │
 //!             ▲       ▲
-//!             each group has read and acknowledged these: `ACKED` deletes only them
+//!             `ACKED` deletes only these entries, which every group has acknowledged
 //! ```
 
 use super::{BlockSummary, Groups, Stream, StreamId, TrimOptions, TrimPrecision, TrimThreshold};

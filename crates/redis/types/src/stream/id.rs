@@ -2,10 +2,10 @@
 //! millisecond.
 //!
 //! ```text
-//!  1526919030474-55    an id
-//!  1526919030474       the first or the last of the millisecond, depending on the command
-//!  (1526919030474-55   the next one after the id, or before it: an end of a range
-//!  -  +                the lowest id and the highest one: ends of a range
+//!  1526919030474-55    a complete ID
+//!  1526919030474       the first or last ID in that millisecond, depending on the command
+//!  (1526919030474-55   an exclusive range bound
+//!  -  +                the minimum and maximum IDs, as range bounds
 //! ```
 
 use std::fmt;

@@ -54,8 +54,9 @@ impl<'a> Stream<'a> {
         deleted
     }
 
-    /// Removes a block if it has no live entries. Only the loaded pieces of the block are examined,
-    /// so the caller must have loaded either all of them or at least one that is not empty.
+    /// Removes a stream block if it has no live entries. A block is stored in pieces, and only the
+    /// loaded pieces are examined. The caller must therefore load all pieces, or at least one that
+    /// has a live entry.
     pub(super) fn remove_block_if_empty(&mut self, block_id: StreamId) {
         if self
             .blocks

@@ -1,8 +1,8 @@
 //! Computes the size of the radix tree in which Redis would keep a stream's blocks.
 //!
 //! ```text
-//!  ids 5-0 and 5-1:  [15 shared bytes] ─▶ [0 1] ─┬▶ []     4 nodes: a run of bytes, a branch, two
-//!                                                └▶ []     leaves
+//!  ids 5-0 and 5-1:  [15 shared bytes] ─▶ [0 1] ─┬▶ []     4 nodes: a common prefix, a branch
+//!                                                └▶ []     and two leaves
 //! ```
 
 use super::id::StreamId;

@@ -72,8 +72,8 @@ impl MessageRetention {
         is_valid.then_some(MessageRetention { seconds, max_size })
     }
 
-    /// Returns the lowest entry ID whose idempotent message can still be retained at the
-    /// wall-clock time `now`. The messages of entries with lower IDs have expired.
+    /// Returns the lowest entry ID within the deduplication window at the wall-clock time `now`.
+    /// Producer messages with lower IDs have expired.
     pub fn oldest_retained_id(self, now: u64) -> StreamId {
         StreamId::new(now.saturating_sub(self.seconds.saturating_mul(1000)), 0)
     }

@@ -20,9 +20,9 @@ impl TrimOptions {
         matches!(self.threshold, TrimThreshold::Length(length) if count <= length)
     }
 
-    /// Returns whether this trim is guaranteed to keep part of the first block of a stream with
-    /// `entry_count` entries. This holds even if the block has grown since `first_block` was
-    /// computed.
+    /// Returns whether this trim is certain to keep at least part of the stream's first block.
+    /// `entry_count` is the length of the stream. A `true` result is reliable even if entries were
+    /// appended to the block after `first_block` was computed.
     pub fn keeps_block(self, first_block: BlockSummary, entry_count: usize) -> bool {
         match self.threshold {
             TrimThreshold::Length(length) => entry_count.saturating_sub(first_block.count) < length,

@@ -69,8 +69,8 @@ impl ValueType {
         TYPES.iter().map(|row| row.value_type)
     }
 
-    /// Returns the type of a record, or `None` for an unknown type written by a newer release. At
-    /// most the first byte of `value` is needed.
+    /// Returns the type of a record, or `None` for an unknown type written by a newer release.
+    /// `value` may be truncated, because nothing after its first byte is read.
     pub fn from_record(tag: ValueTag, value: &[u8]) -> Option<ValueType> {
         match is_module(tag) {
             true => ModuleType::from_number(*value.first()?).map(ValueType::Module),

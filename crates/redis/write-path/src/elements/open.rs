@@ -27,11 +27,11 @@ use crate::{BatchId, QueueId, QueueState};
 const MAX_COLLECTIONS: usize = 1024;
 /// Maximum combined length of a cached record's key and value, in bytes.
 const MAX_RECORD_BYTES: usize = 1024;
-/// Number of cached records above which the first queue drops them all. That queue has all data
-/// unless the server is sharded.
+/// Maximum number of cached records in the first write queue, which handles all data unless the
+/// server is sharded. If the limit is exceeded, all cached records are dropped.
 const MAX_RECORDS: usize = 2048;
-/// Number of cached records above which any other queue drops them all. It is low because a node
-/// can have hundreds of shards.
+/// Maximum number of cached records in each write queue other than the first. If the limit is
+/// exceeded, all cached records are dropped. It is low because a node can have hundreds of shards.
 const MAX_RECORDS_PER_SHARD: usize = 64;
 
 /// A copy of one record of an open collection: either a block or a single element.
@@ -90,7 +90,8 @@ impl CachedRecord {
             && (self.is_last || Block::parse(self.value()).is_some_and(reaches))
     }
 
-    /// Returns whether the record is in the same part as `key`, a key of the same collection.
+    /// Returns whether this record and `key` are in the same `CollectionPart`. Both must belong to
+    /// the same collection.
     #[inline]
     fn is_in_part_of(&self, key: &[u8]) -> bool {
         part_prefix(&self.bytes).last() == part_prefix(key).last()
@@ -103,7 +104,8 @@ fn records_per_part(key: &[u8]) -> usize {
         // Successive commands rarely use the same block, unless they name the same element.
         1
     } else if (ElementRef { key, value: &[] }).belongs_to_part(CollectionPart::Stream) {
-        // A stream has its metadata, both ends, a group, a consumer and pending entries here.
+        // Leave room for a stream's metadata, its first and last entries, a group, a consumer and
+        // some pending entries.
         8
     } else {
         2
@@ -206,7 +208,8 @@ impl QueueState {
         CachedRecord { bytes, ..CachedRecord::default() }
     }
 
-    /// Caches a copy of the newest version of a record. An empty buffer is only kept for reuse.
+    /// Caches `record`, which must be a copy of the record's newest version. If `record` is empty,
+    /// nothing is cached and its allocation is kept for reuse.
     pub fn cache_record(&mut self, id: CollectionId, record: CachedRecord) {
         if record.bytes.is_empty() {
             self.elements.open.spare = record.bytes;

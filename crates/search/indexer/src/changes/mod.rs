@@ -5,8 +5,8 @@
 //! to collection elements, go to a shared queue and are delivered later.
 //!
 //! ```text
-//!  a key of a few indexes ──────────────────────────────┬─▶ by its prefix ─▶ pending keys of an index
-//!  a key of many; an element ─▶ undelivered ─▶ deliver ─┘
+//!  key covered by few indexes ───────────────┬─▶ match prefixes ─▶ each index's pending keys
+//!  other key, or an element ─▶ shared queue ─┘
 //! ```
 //!
 //! As a result, the cost of a write does not grow with the number of indexes.

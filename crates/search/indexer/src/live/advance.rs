@@ -22,8 +22,9 @@ use crate::supervisor::IndexingContext;
 const MAX_LOGGED: usize = 20;
 
 impl LiveIndex {
-    /// Performs one step of the initial load, or reindexes up to `most` changed keys. If the index
-    /// has fully caught up, returns the snapshot that it now matches.
+    /// Performs one step of the initial load, or reindexes a batch of changed keys. `most` is the
+    /// maximum batch size. If the index has fully caught up, returns the snapshot that it now
+    /// matches.
     pub(super) fn index_next_batch<'m>(
         &self,
         state: &mut State,
@@ -105,8 +106,8 @@ impl LiveIndex {
         Ok(())
     }
 
-    /// Indexes `keys` and up to `most` pending keys. On error, the unprocessed keys are marked as
-    /// pending.
+    /// Indexes `keys` together with a batch of pending keys. `most` is the maximum size of that
+    /// batch. On error, the unprocessed keys are marked as pending.
     fn read_pending<'m>(
         &self,
         state: &mut State,

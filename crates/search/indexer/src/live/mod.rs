@@ -4,7 +4,10 @@
 //! index catches up in four steps:
 //!
 //! ```text
-//!  take the pending keys ─▶ snapshot ─▶ copy the keys that are pending now ─▶ read all from the snapshot
+//!  1. Remove the keys from the pending set.
+//!  2. Take a snapshot of the store.
+//!  3. Copy the keys that have become pending since step 1.
+//!  4. Read the keys of steps 1 and 3 from the snapshot, and index them.
 //! ```
 //!
 //! The store reports a changed key before any snapshot can contain the change, so after these steps
@@ -381,8 +384,8 @@ impl LiveIndex {
     /// Updates the memory statistics. If this index has grown and the total memory of all indexes
     /// exceeds `limit`, this index is emptied.
     ///
-    /// A fully built index that uses no more than an equal share of the limit is not emptied. The
-    /// background thread empties the largest index instead.
+    /// A fully built index is exempt if it uses at most `limit / number of indexes` bytes. In that
+    /// case, the background thread empties the largest index instead.
     fn count_memory(&self, state: &mut State, limit: usize) -> Result<()> {
         let before = self.usage.memory_usage();
         self.usage.update_sizes(Some(&state.index));

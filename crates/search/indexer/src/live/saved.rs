@@ -49,8 +49,9 @@ impl IndexCheckpoint {
 }
 
 impl LiveIndex {
-    /// Captures the index for a checkpoint. Every change delivered before this call is either in
-    /// the segments, or has its key saved in the list of keys that have yet to be read.
+    /// Captures the index for a checkpoint. The result covers every change that was delivered
+    /// before this call: either the change is already in a segment, or its key is listed for
+    /// reindexing.
     pub(crate) fn capture_checkpoint(&self) -> CheckpointCaptureOutcome {
         let Some(state) = self.state.try_read_for(SAVE_TIMEOUT) else {
             return CheckpointCaptureOutcome::NotNow;

@@ -16,15 +16,17 @@ use crate::supervisor::IndexingContext;
 /// Maximum number of documents in the write buffer, which bounds how many must be reindexed after a
 /// restart.
 const MAX_BUFFERED: usize = 8192;
-/// The memory limit for a write buffer or an in-memory segment is `search-max-memory` divided by
-/// this value.
-const SHARE: usize = 16;
+/// A write buffer or an in-memory segment may use up to `1 / BUFFER_MEMORY_DIVISOR` of
+/// `search-max-memory`.
+const BUFFER_MEMORY_DIVISOR: usize = 16;
 /// Lower bound on the memory limit for a write buffer or an in-memory segment, in bytes.
 const MIN_MEMORY_SHARE: usize = 64 << 10;
-/// The write buffers of all indexes together may use as much memory as this many full buffers.
+/// The memory limit for the write buffers of all indexes combined, as a multiple of the limit for
+/// one buffer.
 const FULL_BUFFERS: usize = 4;
-/// An idle index flushes its write buffer once the buffer is more than `1 / IDLE_SHARE` full.
-const IDLE_SHARE: usize = 32;
+/// An idle index flushes its write buffer once the buffer is more than `1 / IDLE_FLUSH_DIVISOR`
+/// full.
+const IDLE_FLUSH_DIVISOR: usize = 32;
 /// An index is idle after this time without new documents.
 const IDLE_TIME: Duration = Duration::from_secs(2);
 /// If flushes are further apart than this, the write rate is low enough to merge segments
@@ -57,7 +59,7 @@ impl ActivityTimestamps {
 }
 
 fn memory_share(supervisor: &dyn IndexingContext<'_>) -> usize {
-    MIN_MEMORY_SHARE.max(supervisor.memory_limit() / SHARE)
+    MIN_MEMORY_SHARE.max(supervisor.memory_limit() / BUFFER_MEMORY_DIVISOR)
 }
 
 impl LiveIndex {
@@ -71,7 +73,7 @@ impl LiveIndex {
             _ if self.usage.total_memory() > supervisor.memory_limit() => {
                 full.min(MIN_MEMORY_SHARE / 4)
             }
-            true => (full / IDLE_SHARE).min(share / 2),
+            true => (full / IDLE_FLUSH_DIVISOR).min(share / 2),
             false if self.usage.total_buffer_bytes() > FULL_BUFFERS * full => full.min(share),
             false => full,
         };

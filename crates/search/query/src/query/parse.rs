@@ -116,8 +116,8 @@ impl Parser<'_> {
         is_next
     }
 
-    /// Parses subexpressions with `part` while `is_more` returns true, and combines them with
-    /// `join` if there is more than one.
+    /// Parses a sequence of subexpressions. The `part` callback parses one of them, and `is_more`
+    /// returns whether another follows. If there are several, `join` combines them into one node.
     fn several(
         &mut self,
         mut part: impl FnMut(&mut Self) -> ParsedNode,

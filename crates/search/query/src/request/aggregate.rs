@@ -218,8 +218,9 @@ fn parse_step(
     Ok(())
 }
 
-/// Removes and returns a `LIMIT` step that is followed only by `APPLY` steps. As in Redis, a later
-/// `SORTBY` is applied before such a limit, and a later `LIMIT` replaces it.
+/// Removes the pipeline's final step if it is a `LIMIT`, ignoring any trailing `APPLY` steps, and
+/// returns its range of rows. This is needed to match Redis, where a later `SORTBY` runs before
+/// such a limit and a later `LIMIT` replaces it.
 fn take_window(steps: &mut Vec<AggregationStep>) -> Option<Range<usize>> {
     let place = steps.iter().rposition(|step| !matches!(step, AggregationStep::Apply(..)))?;
     let AggregationStep::Limit(window) = &steps[place] else { return None };

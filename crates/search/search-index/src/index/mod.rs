@@ -45,9 +45,8 @@ use crate::terms::TermNamespace;
 pub struct Index {
     schema: Arc<Schema>,
     layers: Layers,
-    /// The documents that have not been replaced or removed. A key that the schema's filter
-    /// currently excludes is also included if the filter must be re-evaluated when one of the key's
-    /// fields expires.
+    /// The documents that have not been replaced or removed. This includes keys that the schema's
+    /// filter rejects for now, but that must be checked again when one of their fields expires.
     current: RoaringBitmap,
     /// The documents that searches can find.
     indexed: RoaringBitmap,

@@ -19,8 +19,8 @@ use crate::error::Result;
 /// tighter than the guaranteed ones.
 const APPROXIMATE_FROM: usize = 10_000;
 
-/// Returns the `count` documents in `among` that are nearest to the query vector, with their
-/// distances.
+/// Returns the `count` documents nearest to the query vector, with their distances. `among` is the
+/// set of documents to search.
 pub(super) fn find_nearest(
     reader: Reader<'_>,
     to: &SimilarityQuery,
@@ -53,7 +53,8 @@ pub(super) fn find_nearest(
     Ok(best.into_iter().map(|(distance, _, document)| (document, unpack_score(distance))).collect())
 }
 
-/// Returns the documents in `among` that are within the radius of the query vector.
+/// Returns the documents that are within the radius of the query vector. `among` is the set of
+/// documents to search.
 pub(super) fn find_within_radius(
     reader: Reader<'_>,
     to: &SimilarityQuery,

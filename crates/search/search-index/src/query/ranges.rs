@@ -64,8 +64,9 @@ impl Reader<'_> {
         })
     }
 
-    /// Returns the documents in `among` whose value for `field` satisfies `accepts`. `range` must
-    /// be wide enough that every such document has an indexed term within it.
+    /// Returns the documents that have a value in `field` for which the `accepts` callback returns
+    /// true. `among` is the set of documents to search. `range` is the range of index terms to look
+    /// up, and must include a term of every matching document.
     fn filter(
         self,
         field: FieldNumber,

@@ -245,8 +245,8 @@ impl<'r> Run<'r> {
         Ok(pipeline.finish(self.matches.documents.len())?)
     }
 
-    /// Pushes up to `most` matching documents into the pipeline, nearest first for a `KNN` query
-    /// and oldest first otherwise.
+    /// Pushes matching documents into the pipeline, nearest first for a `KNN` query and oldest
+    /// first otherwise. `most` is the maximum number of documents to push.
     fn push_rows(&self, most: usize, pipeline: &mut Pipeline<'_>) -> Result<()> {
         type Ranked = (u32, u64, f64);
         let host = self.reader.host;

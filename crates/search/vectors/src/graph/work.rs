@@ -18,20 +18,20 @@ const REPLACEMENTS: usize = 2;
 /// Freeing deleted nodes requires reading every edge, so it starts only once more than
 /// `1 / SWEEP_RATIO` of the nodes are waiting to be freed.
 const SWEEP_RATIO: u64 = 64;
-/// Deleted graph nodes need to be reclaimed once their number reaches the number of live vectors
-/// divided by this value, provided that there are at least `FEWEST_DEAD` of them.
+/// Reclaiming deleted graph nodes is due once there is at least one for every `DEAD_RATIO` live
+/// vectors. There must also be at least `FEWEST_DEAD` deleted nodes in total.
 const DEAD_RATIO: usize = 16;
 const FEWEST_DEAD: usize = 256;
 /// A node is relinked if a sweep leaves it with fewer outgoing edges than this.
 const MIN_OUTGOING: usize = 4;
 
-/// An incremental pass over the graph that drops all edges to the `doomed` nodes and then frees
-/// them.
+/// An incremental pass over the graph that frees a set of deleted nodes, after removing all edges
+/// that point to them.
 pub(super) struct DeletionSweep {
     doomed: RoaringBitmap,
     next: u32,
-    /// The number of `doomed` nodes that came from a saved graph but whose vectors were never
-    /// loaded. Searches cannot traverse them.
+    /// Number of nodes in this sweep that were restored from a saved graph but never received a
+    /// vector. Searches cannot traverse them.
     pub holes: u64,
 }
 

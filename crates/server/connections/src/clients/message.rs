@@ -42,9 +42,11 @@ pub enum PushContent {
 pub struct BroadcastMessages {
     /// Alternating channel names and payloads.
     pub words: OwnedRequest,
-    /// Sequence number of the newest subscription that should receive these messages.
+    /// Sequence number of the newest subscription that should receive these messages. Clients that
+    /// subscribe later do not receive them.
     pub newest: u64,
-    /// The share of the messages' memory, in bytes, that is charged to each worker.
+    /// Number of bytes charged to each worker for these messages, whose memory is divided among the
+    /// workers.
     pub share: usize,
 }
 

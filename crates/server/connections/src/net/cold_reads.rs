@@ -1,8 +1,8 @@
 //! Detects when reads block on the disk, so that a worker can offload them to other threads.
 //!
 //! ```text
-//!  a command was slow ─▶ did this thread read from a device? ─ yes, several times within a second
-//!                                                              ─▶ check residency before each read
+//!  slow command ─▶ did this thread read from the disk? ─ yes, several times within a second
+//!                  ─▶ check that each record is in memory before reading it
 //! ```
 //!
 //! Checking whether a record is resident in memory costs a system call, which is too expensive when

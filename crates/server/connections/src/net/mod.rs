@@ -3,8 +3,8 @@
 //!
 //! ```text
 //!  listener ─ accept ─▶ the worker with the fewest connections ─▶ socket
-//!  job, publisher, other node ─ message ─▶ handle: inbox, waker ─▶ worker
-//!  command ─ reply ─▶ output: held until its batch has completed ─▶ socket
+//!  background job, publisher or other node ─ message ─▶ worker's inbox ─▶ worker
+//!  command ─ reply ─▶ output buffer (held until the write batch completes) ─▶ socket
 //! ```
 
 mod cold_reads;

@@ -10,7 +10,7 @@
 //! replies in request order:
 //!
 //! ```text
-//!            sent │ may go out │ held for batch 7 │ held for batch 9
+//!            sent │ sendable   │ held for batch 7 │ held for batch 9
 //!  bytes  ────────┼────────────┼──────────────────┼──────────────────
 //!              written      held[0].start      held[1].start      end
 //! ```
@@ -73,8 +73,8 @@ impl HeldRegion {
 /// that subscribers can see the writes that the publisher made before it.
 #[derive(Debug)]
 struct PendingPublication {
-    /// The number of groups of held replies that the output buffer must have released in total
-    /// before this message is published.
+    /// Determines when this message is published. The output buffer counts the groups of replies
+    /// that it has released for sending, and the message waits until that count reaches this value.
     due: u64,
     /// Whether the message is part of a transaction that also writes, in which case it is dropped
     /// if that write fails.
@@ -270,7 +270,8 @@ impl OutputBuffer {
         Some(next.publication)
     }
 
-    /// Returns the value that `released` must reach before the most recent reply can be sent.
+    /// Returns the total number of reply groups that must have been released before the most recent
+    /// reply can be sent. This includes the groups that have been released already.
     #[inline]
     fn due(&self) -> u64 {
         self.released + self.held.len() as u64
@@ -314,7 +315,7 @@ impl OutputBuffer {
         }
     }
 
-    /// Advances past `bytes` bytes of ready output that were written to the socket.
+    /// Marks the given number of output bytes as written to the socket.
     pub fn mark_sent(&mut self, bytes: usize) {
         if self.shared.first_offset() == Some(self.written) {
             self.shared.mark_sent(bytes);

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  another node ─ requests ─▶ PeerRequests ─ as a connection ─▶ worker ─▶ replies
-//!               ◀──────────────── all of them, after the last one ◀──────────┘
+//!               ◀──────── sent together once every request is answered ◀─────┘
 //! ```
 //!
 //! If the worker drops the requests before answering all of them, the other node only learns that

@@ -2,7 +2,7 @@
 //! buffer. Each part records the buffer offset at which it is to be sent.
 //!
 //! ```text
-//!  bytes of the output:  …*3 $7 message│*3 $7 message│…
+//!  output buffer:        …*3 $7 message│*3 $7 message│…
 //!  shared parts:                    "$4 news …"   "$4 news …"
 //! ```
 //!
@@ -56,7 +56,8 @@ impl SharedOutputChunks {
         self.parts.front().map_or(&[][..], |part| &part.bytes[part.sent..])
     }
 
-    /// Marks `bytes` bytes of the first part as sent, and removes the part once it is fully sent.
+    /// Marks the given number of bytes of the first shared payload as sent, and removes the payload
+    /// once it is fully sent.
     pub fn mark_sent(&mut self, bytes: usize) {
         let Some(part) = self.parts.front_mut() else { return };
         part.sent += bytes;
@@ -84,7 +85,8 @@ impl SharedOutputChunks {
         }
     }
 
-    /// Adjusts all offsets after `bytes` bytes were removed from the front of the output buffer.
+    /// Adjusts all offsets after the given number of bytes were removed from the front of the
+    /// output buffer.
     pub fn shift_offsets_back(&mut self, bytes: usize) {
         self.parts.iter_mut().for_each(|part| part.at -= bytes);
     }

@@ -1,7 +1,7 @@
 //! An in-memory connection between a worker and a simulated client.
 //!
 //! ```text
-//!  SimulatedClientSocket ── requests ──▶ SimulatedSocket, the worker's socket; wakes the worker
+//!  SimulatedClientSocket ── requests ──▶ SimulatedSocket (the worker's end)
 //!                        ◀── replies ───
 //! ```
 //!

@@ -7,7 +7,7 @@
 //!
 //! ```text
 //!  a scan of all keys ─┐
-//!  committed writes ───┴─▶ keys by deadline, for the next minutes ─ every 100 ms ─▶ expired
+//!  committed writes ───┴─▶ keys sorted by deadline ─ checked every 100 ms ─▶ expiration events
 //! ```
 //!
 //! If notifications for hash fields are needed, the table also contains every small hash with

@@ -1,9 +1,10 @@
 //! Computes when a key, or the fields of a small hash, will expire. For example:
 //!
 //! ```text
-//!  SET a 1 EX 9              9 s  the key
-//!  a hash: x=1 (5 s)  y=2    5 s  a field
-//!  x=1 (5 s)  y=2 (9 s)      5 s  a field        9 s  the last field, and with it the hash
+//!  key                                     expiration schedule
+//!  string with a TTL of 9 s                after 9 s: the key
+//!  hash with fields x (TTL 5 s), y (none)  after 5 s: field x
+//!  hash with fields x (TTL 5 s), y (9 s)   after 5 s: field x; after 9 s: field y and the key
 //! ```
 
 use std::cmp::Reverse;
@@ -84,8 +85,8 @@ impl ExpirySchedule {
         self.next
     }
 
-    /// Returns whether the next deadline is the expiration time of the record itself. If so, a scan
-    /// of the records' deadlines can find it.
+    /// Returns whether the whole key expires at the next deadline, as opposed to only some of its
+    /// hash fields. A scan of the records' expiration times finds only whole-key deadlines.
     pub fn is_record_deadline(&self) -> bool {
         self.later.is_empty() && self.last != ExpirationKind::Fields
     }

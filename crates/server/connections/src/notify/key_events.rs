@@ -2,7 +2,7 @@
 //! write batch and published when that batch commits:
 //!
 //! ```text
-//!  SET a 1 ─▶ notes of its batch ─ committed ─▶ __keyspace@0__:a    set
+//!  SET a 1 ─▶ event in the batch ─ committed ─▶ __keyspace@0__:a    set
 //!                                               __keyevent@0__:set  a
 //! ```
 //!

@@ -8,7 +8,7 @@
 //!
 //! ```text
 //!  PUBLISH ──────────▶ registry: subscribers ─┐
-//!  committed writes ─▶ key events, tracking ──┼─▶ one message to each worker ─▶ outputs of its clients
+//!  committed writes ─▶ key events, tracking ──┼─▶ one message per worker ─▶ client output buffers
 //!  every command ────▶ monitors ──────────────┘
 //! ```
 //!
@@ -64,8 +64,8 @@ use crate::net::{WorkerMessage, Workers};
 pub(crate) const HARMLESS_BACKLOG_BYTES: usize = 1 << 20;
 /// Size in bytes of the undelivered message backlog above which publishers and writers must wait.
 const MAX_BACKLOG: usize = 64 << 20;
-/// Backpressure also applies when the message backlog exceeds the client memory limit divided by
-/// this value.
+/// Limits undelivered messages to a fraction (`1 / BACKLOG_PART`) of the memory allowed for
+/// clients. Publishers and writers must wait while the messages use more bytes than that.
 const BACKLOG_PART: usize = 4;
 /// Maximum number of expired keys whose events are sent in one step.
 const EXPIRED_AT_ONCE: usize = 128;

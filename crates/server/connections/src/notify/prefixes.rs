@@ -2,8 +2,9 @@
 //! patterns that could match it.
 //!
 //! ```text
-//!  "user:" ─▶ user:*  user:?:news          PUBLISH user:7 looks for "", "u", "us", …, "user:7",
-//!  ""      ─▶ *:news                       as far as patterns have beginnings of these lengths
+//!  prefix     patterns
+//!  "user:" ─▶ user:*  user:?:news      The indexed prefixes have the lengths 0 and 5, so
+//!  ""      ─▶ *:news                   PUBLISH user:7 looks up only "" and "user:".
 //! ```
 
 use std::collections::{BTreeSet, HashMap};

@@ -1,8 +1,8 @@
 //! Maps each Pub/Sub channel and pattern to its subscribers, grouped by worker.
 //!
 //! ```text
-//!  "news" ─▶ worker 0: clients 3 8 ─ list, shared by messages until a client joins or leaves
-//!            worker 2: client 5
+//!  "news" ─▶ worker 0: clients 3, 8      Messages reuse each worker's list of clients
+//!            worker 2: client 5          until a client subscribes or unsubscribes.
 //! ```
 
 use std::collections::{BTreeMap, HashMap};

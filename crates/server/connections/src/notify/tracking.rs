@@ -1,8 +1,8 @@
 //! Implements `CLIENT TRACKING`, which tells clients when the keys they have cached change.
 //!
 //! ```text
-//!  GET a ─▶ track_reads: client 3 may cache "a" ─▶ the read
-//!  SET a ─ committed ─▶ forget "a" ─▶ invalidation to client 3, or to the client that it has named
+//!  GET a ─▶ record that client 3 may cache "a" ─▶ read the value
+//!  SET a ─ commit ─▶ stop tracking "a" ─▶ send an invalidation to client 3 or its REDIRECT target
 //! ```
 //!
 //! A key is added to the tracking table *before* it is read. Any write that the read did not see
@@ -13,7 +13,7 @@
 //! The table records the client's last access so that the entry survives in that case:
 //!
 //! ```text
-//!  SET a ─▶ `Write` ─ GET a ─▶ `Read` ─ the first is committed ─▶ the key stays remembered
+//!  SET a (last access: Write) ─▶ GET a (last access: Read) ─▶ SET commits ─▶ "a" stays tracked
 //! ```
 //!
 //! In `BCAST` mode, no keys are recorded. Instead, the client is notified of every write to a key
@@ -35,7 +35,8 @@ const MAX_KEYS: usize = 4096;
 /// Average memory budget per tracked key and its clients, in bytes. If entries are larger, fewer
 /// keys are tracked than `tracking-table-max-keys` allows.
 const MEMORY_OF_KEY: usize = 256;
-/// Slack, in bytes, allowed for keys that are retained or copied unnecessarily.
+/// Number of wasted bytes that are always tolerated. This allowance applies both to untracked keys
+/// that remain in the eviction queue and to keys that are duplicated across invalidation messages.
 const SPARE: usize = 1 << 20;
 /// Limits how many times the keys of a write batch are copied when invalidation messages are built
 /// for several prefixes. If more copies would be needed, clients are told to invalidate their whole
@@ -181,8 +182,8 @@ impl KeyTracking {
         table.trackers.get(&client).map(|tracker| tracker.prefixes.clone()).unwrap_or_default()
     }
 
-    /// Records that `client` may cache `keys`. If the table then exceeds `most` keys, evicts the
-    /// oldest and returns invalidations for their clients.
+    /// Records that `client` may cache `keys`. If the table then exceeds its key limit (`most`),
+    /// evicts the oldest keys and returns invalidations for the clients that cached them.
     pub fn track_reads<'k>(
         &self,
         client: ClientId,
@@ -373,8 +374,8 @@ fn encoded_length(keys: &[&[u8]]) -> usize {
 }
 
 impl TrackingTable {
-    /// Returns whether the table holds more than `most` keys, or uses more memory than is budgeted
-    /// for `most` keys.
+    /// Returns whether the table exceeds the given limit on the number of keys, or the memory
+    /// budget derived from that limit.
     fn exceeds(&self, most: usize) -> bool {
         self.keys.len() > most || self.memory > most.saturating_mul(MEMORY_OF_KEY)
     }

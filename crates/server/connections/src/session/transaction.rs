@@ -127,7 +127,9 @@ impl Session {
         self.transaction().and_then(|it| it.selected).unwrap_or(self.database)
     }
 
-    /// Passes the queued commands to `check`, as if they were being queued in a new transaction.
+    /// Calls `check` for each queued command, stopping at the first error. During these calls the
+    /// session holds an empty transaction, so that the commands are checked as if they had just
+    /// been sent after `MULTI`.
     pub fn check_queued_commands(
         &mut self,
         mut check: impl FnMut(&mut Session, &'static CommandSpec, Args<'_>) -> CommandResult,

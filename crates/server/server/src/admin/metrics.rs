@@ -2,9 +2,9 @@
 //! converted as follows:
 //!
 //! ```text
-//!  Histogram: counts of values below 1, 2, 4, 8, …, 2^39     for example nanoseconds
-//!  shown:     a cumulative count at every power of two from `BucketLayout::first` to `BucketLayout::last`, in the
-//!             unit of the metric; larger values count for +Inf alone
+//!  internal:  counts of the values below 1, 2, 4, 8, …, 2^39, for example in nanoseconds
+//!  exported:  cumulative counts for the powers of two that the `BucketLayout` selects, converted
+//!             to the metric's unit; larger values are counted only in the +Inf bucket
 //! ```
 //!
 //! # Invariant

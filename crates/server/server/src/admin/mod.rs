@@ -8,7 +8,7 @@
 //!  start: listen ─▶ "starting" ── the store opens ──▶ set_server(server) ─▶ metrics
 //!  stop:  "ending" until the store is closed
 //!
-//!  a thread with its own tokio runtime: accept ─▶ one request, one reply, close
+//!  each connection: accept ─▶ read one request ─▶ send the response ─▶ close
 //! ```
 //!
 //! | module | contents |

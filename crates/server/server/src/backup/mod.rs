@@ -6,8 +6,10 @@
 //! backup crate.
 //!
 //! ```text
-//!  aryavarth-backup   change stream ─▶ parts of the log      three times in each `backup-lag`
-//!  aryavarth-full     snapshot ─▶ a full backup              when it is due, or after a gap; removes old objects
+//!  thread             work                             when
+//!  aryavarth-backup   uploads the change log           three times per `backup-lag` interval
+//!  aryavarth-full     uploads a full backup and        on schedule, or after a gap in the log
+//!                     deletes obsolete objects
 //! ```
 //!
 //! The work is split across two threads so that a long full backup does not delay log shipping.

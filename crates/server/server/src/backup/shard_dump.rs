@@ -5,7 +5,8 @@
 //! a snapshot that is consistent across the cluster:
 //!
 //! ```text
-//!  lock all queues ─▶ writes in flight commit ─▶ held, until the client releases ─▶ snapshot ─▶ unlock
+//!  lock all write queues ─▶ wait for in-flight writes to commit
+//!                        ─▶ wait for the client's RELEASE ─▶ take a snapshot ─▶ unlock
 //! ```
 //!
 //! A dedicated thread performs these steps and then reads one part ahead of the client, so a slow

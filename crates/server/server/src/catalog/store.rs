@@ -2,9 +2,9 @@
 //! deployment:
 //!
 //! ```text
-//!  single server   in its store, at a reserved key; if it is a restored node of a cluster,
-//!                  in that cluster's topology until it is changed
-//!  cluster         in the topology, as a shared setting: each node gets it with its heartbeats
+//!  standalone   under a reserved key in the store; a server restored from a cluster node reads
+//!               it from that cluster's saved topology until the catalog is first modified
+//!  cluster      in a topology setting, which heartbeats distribute to every node
 //! ```
 //!
 //! Loading function libraries can be slow, so workers never do it themselves. If the stored catalog

@@ -2,10 +2,10 @@
 //! disk and this node has applied it.
 //!
 //! ```text
-//!  propose ─▶ group ─▶ majority ─▶ applied ─┐ results of all queues, nearly in order
-//!  refused ─────────────────────────────────┤
-//!                                          ▼
-//!                                     CompletionTask ─▶ each queue in order ─▶ wake the workers once
+//!  proposed batch ─▶ Raft group ─▶ quorum ─▶ applied ─┐ results from all queues,
+//!  rejected batch ────────────────────────────────────┤ possibly out of order
+//!                                                     ▼
+//!             CompletionTask: completes each queue's batches in order, then wakes the workers
 //! ```
 //!
 //! Only a few batches are in flight at a time. Later writes accumulate in the open batch, which is
@@ -235,7 +235,8 @@ impl CompletionTask {
                 _ => run_blocking_in_place(|| self.complete(&mut taken, &write_queues)),
             }
             wake();
-            // The timer is not polled while results keep arriving from busy queues.
+            // Check the deadline here as well, because the timer is never polled while results keep
+            // arriving from busy queues.
             if next.is_some_and(|at| at <= clock::monotonic_now()) {
                 self.propose_due_batches(&write_queues);
             }

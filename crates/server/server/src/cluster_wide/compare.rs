@@ -101,8 +101,8 @@ fn differing_users(
     differing.collect()
 }
 
-/// Groups the nodes by their value. Returns `None` if they all agree with each other and with the
-/// cluster-wide value `wanted`, if there is one.
+/// Groups the nodes by their value. Returns `None` if all nodes have the same value and it matches
+/// the cluster-wide value, if one is passed in `wanted`.
 fn variants<'g, T: Ord>(
     groups: &'g [ConfigProfileGroup],
     wanted: Option<T>,

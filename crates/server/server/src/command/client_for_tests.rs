@@ -26,7 +26,7 @@ pub struct Client<'s> {
 }
 
 impl Client<'_> {
-    /// Sets up the execution context for the request `words`, and calls `run` instead of the
+    /// Sets up the execution context for the given request, and calls `run` instead of the
     /// command's handler.
     pub fn with_context<R>(
         &mut self,

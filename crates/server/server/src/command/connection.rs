@@ -4,9 +4,9 @@
 //!
 //! ```text
 //!  HELLO 3 AUTH alice secret SETNAME app
-//!        │    │                  │
-//!        │    └─ logs in first   └─ only a client that is logged in gets a name
-//!        └─ last, the protocol changes: this reply already uses the new version
+//!        │    │                  └─ 2. set the client name, which requires authentication
+//!        │    └─ 1. authenticate
+//!        └─ 3. switch the protocol version, which already applies to the reply to HELLO
 //! ```
 
 pub(crate) mod client;

@@ -2,8 +2,9 @@
 //! `COMMAND GETKEYS` reports, since those are the keys whose permissions are checked.
 //!
 //! ```text
-//!  documented arguments ─▶ options in any order, repeated ─▶ some words replaced ─▶ run
-//!      keys, names, groups and patterns are also called STORE, STREAMS, COUNT, …
+//!  documented syntax ─▶ shuffle and repeat options ─▶ replace some arguments ─▶ run
+//!
+//!  To confuse the parser, some keys and names are option keywords: STORE, STREAMS, COUNT, …
 //! ```
 
 use aryavarth_acl::KeyOpenMode;

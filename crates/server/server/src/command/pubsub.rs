@@ -2,9 +2,9 @@
 //! `SUNSUBSCRIBE`, `PUBLISH`, `SPUBLISH` and `PUBSUB`. There are three kinds of subscription:
 //!
 //! ```text
-//!  channels         a message reaches the subscribers of all nodes
-//!  patterns         channels whose names match
-//!  shard channels   belong to a slot like a key; only the leader of the shard has subscribers
+//!  channel         receives the messages published to that channel on any node
+//!  pattern         receives the messages of all channels whose names match the pattern
+//!  shard channel   hashes to a slot, like a key; clients subscribe on the shard's leader
 //! ```
 
 use std::sync::Arc;

@@ -4,12 +4,12 @@
 //! open-addressing hash table over their names:
 //!
 //! ```text
-//!  whole::COMMANDS ─┐
-//!  counters::COMMANDS ┼─▶ ALL: numbered, with categories ─▶ lookup, ACL, COMMAND, statistics, dispatch
-//!  …                 ─┘
+//!  whole::COMMANDS ────┐
+//!  counters::COMMANDS ─┼─▶ ALL: every command, with its ID and ACL categories
+//!  … ──────────────────┘
 //!
-//!  "GeT" ─▶ its first 16 bytes in one u128, lowercased in one step ─▶ multiply, top bits = slot
-//!  SLOTS: [head, length, place][head, length, place][ empty ]…   filled by the compiler, open addressing
+//!  "GeT" ─▶ first 16 bytes, lowercased, as a u128 ─▶ multiplicative hash ─▶ index into SLOTS
+//!  each entry of SLOTS: the name's leading bytes, the name's length, the index into ALL
 //! ```
 //!
 //! Every request looks up its command here, so the lookup neither allocates nor locks. The first 16
@@ -179,7 +179,8 @@ const fn complete<H: Copy>(
     spec
 }
 
-/// Returns the ACL categories implied by `flags` for a command whose explicit categories are `own`.
+/// Returns the ACL categories that follow from a command's flags. `own` holds the categories that
+/// the command declares explicitly.
 const fn implied(flags: Flags, own: Categories) -> Categories {
     let speed = if flags.contains(Flags::FAST) { Categories::FAST } else { Categories::SLOW };
     // As in Redis, `+@read` does not permit scripts, even if they only read.

@@ -1,9 +1,9 @@
 //! `WAIT` and `WAITAOF`, which block until earlier writes are replicated or synced to disk.
 //!
 //! ```text
-//!  single server  committed ─▶ REPLCONF GETACK ─▶ wait for replicas, also for one that connects later
-//!  cluster        committed, so a majority has it ─▶ wait for more followers, or for the timeout
-//!  replicated     the same; replicas that follow by PSYNC count as followers
+//!  standalone   commit ─▶ send REPLCONF GETACK ─▶ wait for replicas, including any that connect
+//!  sharded      commit on a quorum ─▶ wait for additional followers until the timeout
+//!  replicated   like a sharded cluster, but PSYNC replicas also count as followers
 //! ```
 //!
 //! In a cluster, an acknowledged write has already reached a quorum, so `WAIT` is only needed by

@@ -131,7 +131,7 @@ fn notes(description: &Command, batch: &WriteBatch) -> Vec<BatchAnnotation> {
         .collect()
 }
 
-/// Adds writes to `batch` that copy every key in `from` to the keyspace `to`, and returns those
+/// Adds writes to `batch` that copy every key from one keyspace to another. Returns the copied
 /// keys.
 fn copy_all(
     from: &Keyspace,

@@ -64,8 +64,9 @@ impl RequestExecutor<'_> {
         {
             return Err(LOADING.into());
         }
-        // Select the key view before calling `check_writable`. Otherwise, that check would keep
-        // rejecting writes until this node learns that a restore has finished.
+        // Call `select_key_view` first, because it makes a write wait briefly for a restore to
+        // finish. `check_writable` would reject the write immediately, even if the restore has
+        // finished and this node has merely not learned of it yet.
         self.select_key_view(session, spec)?;
         if spec.flags.contains(Flags::WRITE) {
             server.check_writable(session.request_origin())?;

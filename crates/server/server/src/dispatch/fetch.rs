@@ -5,9 +5,10 @@
 //! and retried after another thread has fetched the records.
 //!
 //! ```text
-//!  request ─▶ its keys are in memory? ─ yes ─▶ attempt ─ no miss ─▶ reply
-//!     ▲          │ no                             │ a miss: taken back
-//!     └───────── another thread fetches the records ◀┘
+//!  request ─▶ keys in memory? ─ yes ─▶ run ─ no cache miss ─▶ reply
+//!     ▲          │ no                   │ cache miss: roll back
+//!     │          ▼                      ▼
+//!     └─ retry ─ another thread fetches the records
 //! ```
 //!
 //! This mechanism is active while the store is larger than its memory, and for a while after a read

@@ -1,12 +1,12 @@
 //! Forwards commands to other nodes, for clients without cluster support (`routing = "forward"`).
 //!
 //! ```text
-//!  keys of one shard     ─▶ the whole command to its leader, for HIMPORT SET with its fieldset
-//!  MULTI … EXEC          ─▶ the whole transaction, at once
-//!  MGET DEL UNLINK EXISTS TOUCH of several shards ─▶ a part to each; the answers are put together
-//!  WATCH                 ─▶ its leader, which keeps the watch until EXEC
-//!  KEYS SCAN DBSIZE FLUSHALL … ─▶ the leaders of all shards
-//!  anything else of several shards ─▶ refused: it could not be one step
+//!  single-shard command           sent to the shard's leader; HIMPORT SET includes its fieldset
+//!  MULTI … EXEC                   sent to the shard's leader in one message
+//!  WATCH                          sent to the shard's leader, which watches the keys until EXEC
+//!  MGET DEL UNLINK EXISTS TOUCH   split by shard; the leaders' replies are merged
+//!  KEYS SCAN DBSIZE FLUSHALL …    sent to the leaders of all shards
+//!  other multi-shard commands     rejected, because they could not run atomically
 //! ```
 
 use std::sync::Arc;

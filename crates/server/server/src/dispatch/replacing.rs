@@ -88,9 +88,9 @@ impl RequestExecutor<'_> {
         spec: &RegisteredCommand,
         view: KeyView,
     ) -> Result<(), HaltReason> {
-        // Not all nodes learn at the same time that a dataset replacement has committed. No node
-        // may serve the new data while another current or future shard leader could still serve the
-        // old data.
+        // Nodes learn at different times that a dataset replacement has committed. Wait for the
+        // news to propagate before serving the new data. Otherwise, a client could read new data
+        // here and then old data from another shard leader.
         let is_unannounced = view == KeyView::Staged
             && self.server.cluster.is_some()
             && self.server.loading.views.current_view_age() < PROPAGATION_DELAY;

@@ -1,8 +1,9 @@
 //! Decides which node of a replicated server runs a client's command.
 //!
 //! ```text
-//!  PING AUTH HELLO SELECT INFO ROLE CLUSTER …  ─▶ on this node, also without a leader
-//!  all others ─▶ on the leader: here, or the whole connection goes through a tunnel from now on
+//!  PING AUTH HELLO SELECT INFO ROLE CLUSTER …   run on this node, even if there is no leader
+//!  all other commands                           run on the leader; a follower tunnels the
+//!                                               connection to the leader from then on
 //! ```
 //!
 //! After `READONLY`, reads and administrative commands stay on this node.

@@ -2,9 +2,10 @@
 //! or must wait.
 //!
 //! ```text
-//!  keys ─▶ one slot? ─▶ its shard ─▶ led here? ── yes ──▶ evaluated; then: still led here?
-//!            │ no                       ├ by another ──▶ MOVED slot host:port
-//!         CROSSSLOT                     └ unknown ─────▶ waits a little; then CLUSTERDOWN
+//!  keys in one slot? ─ yes ─▶ who leads the slot's shard?
+//!      │ no                     ├─ this node ────▶ run, then confirm the leadership
+//!      ▼                        ├─ another node ─▶ MOVED slot host:port
+//!  CROSSSLOT                    └─ unknown ──────▶ wait for a leader; CLUSTERDOWN on timeout
 //! ```
 //!
 //! A command that writes nothing does not go through the log, so a deposed leader could answer it

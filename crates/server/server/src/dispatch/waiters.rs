@@ -4,8 +4,8 @@
 //! clients is served in time slices so that it does not starve the worker's other requests.
 //!
 //! ```text
-//!  XADD s ─▶ line of `s`: 3,000 commands ─ 1 ms ─▶ other requests of the worker ─▶ the rest of the line
-//!                                                  └ those that use `s` wait
+//!  XADD s ─▶ serve clients blocked on `s` for 1 ms ─▶ run other requests ─▶ serve more clients
+//!                                                     (requests that use `s` must wait)
 //! ```
 
 use std::sync::Arc;
@@ -31,12 +31,12 @@ use crate::run::{RequestExecutor, ServerContext};
 
 /// Maximum time that a thread spends serving blocked commands before it yields to other requests.
 const SERVING_TIME: Duration = Duration::from_millis(1);
-/// Minimum amount of work per time slice, counted in short commands and keys. It applies even if
-/// the thread is slow and the slice has expired. Reads can run between slices, so the minimum
-/// ensures that a small group of blocked clients appears to be served atomically, as in Redis.
+/// Minimum number of short commands and keys to process in each time slice, even if its deadline
+/// has passed. Other clients can read between two slices, so this minimum ensures that a small
+/// group of blocked clients appears to be served atomically, as in Redis.
 const SERVED_TOGETHER: usize = 16;
-/// The work done in a time slice is measured in commands. A reply counts as one additional command
-/// for every multiple of this many bytes.
+/// Number of reply bytes that count as one extra command when measuring the work done in a time
+/// slice.
 const SHORT_REPLY: usize = 1024;
 
 /// The deadline and progress of one time slice spent serving blocked clients.
@@ -173,7 +173,7 @@ impl RequestExecutor<'_> {
     }
 
     /// Serves the clients blocked on a key in arrival order, until its value is exhausted. Returns
-    /// `false` if the time slice `step` runs out first.
+    /// `false` if the time slice runs out first.
     fn serve_line(
         &mut self,
         queue_id: QueueId,

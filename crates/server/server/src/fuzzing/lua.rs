@@ -1,7 +1,7 @@
 //! Fuzz target for Lua scripts and the libraries available to them.
 //!
 //! ```text
-//!  script │ 0xFE │ ARGV[1] │ 0xFE │ ARGV[2] …      a script of one byte chooses one of CALLS
+//!  script │ 0xFE │ ARGV[1] │ 0xFE │ ARGV[2] …      a one-byte script selects an entry of CALLS
 //! ```
 
 use aryavarth_lua::{Host, Interpreter, LogLevel, Script, ScriptControl, ScriptRng};

@@ -1,10 +1,10 @@
 //! Turns arbitrary fuzz input into the byte stream that a client sends.
 //!
 //! ```text
-//!  first byte  │ the others
-//!  0, 8, …     │ are sent unchanged
-//!  1 … 3, …    │ choose commands, arguments from a list or from the bytes, and a few random bytes
-//!  4 … 7, …    │ the same, without commands that change the number of replies
+//!  first byte mod 8 │ the remaining bytes
+//!  0                │ are sent unchanged
+//!  1 to 3           │ select commands and their arguments, mixed with a few raw bytes
+//!  4 to 7           │ select only commands that produce a predictable number of replies
 //! ```
 //!
 //! The input also determines how the stream is split into chunks.

@@ -1,9 +1,10 @@
 //! A thread pool that grows on demand and is shared fairly among the owners of its tasks.
 //!
 //! ```text
-//!  work ─▶ a shared thread is free, or its owner has none? ─ yes ─▶ ready ─▶ a thread runs it
-//!            │ no                                                     ▲
-//!            └▶ queue of its owner ─ other work ends; the owner with the fewest threads is next
+//!  new task ─▶ is a shared thread free, or does the task's owner have no running task?
+//!                ├─ yes ─▶ ready queue ─▶ a thread runs the task
+//!                │             ▲ when a task ends, the owner with the fewest threads goes next
+//!                └─ no ──▶ the owner's wait queue
 //! ```
 //!
 //! Running tasks cannot be preempted, so one user could occupy all shared threads for a long time.

@@ -2,8 +2,10 @@
 //! access object storage or run commands.
 //!
 //! ```text
-//!  --archive storage URL                                                          answers requests on its standard input
-//!  --archive restore URL|PATH HISTORY DIRECTORY end|TIME|POSITION PREFIX [skip]   prints one JSON object
+//!  --archive storage URL
+//!      serves object storage requests that arrive on standard input
+//!  --archive restore URL|PATH HISTORY DIRECTORY end|TIME|POSITION PREFIX [skip]
+//!      restores a backup and prints the result as a JSON object
 //! ```
 
 use std::ffi::{OsStr, OsString};

@@ -28,7 +28,8 @@ use self::disk::TmpfsDisk;
 pub(crate) use self::file::SizeLimitedFile;
 use crate::memory_budget::{FileUsage, MemoryMeasurement};
 
-/// A store's reserved space is less than `1 / RESERVE_PART` of the total size of its other files.
+/// Divisor that gives an upper bound on the size of a store's space reserve. The reserve is smaller
+/// than one eighth of the total size of the store's other files.
 const RESERVE_PART: u64 = 8;
 
 /// Tracks and limits the total size of a store's in-memory files.

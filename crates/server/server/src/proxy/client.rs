@@ -1,11 +1,11 @@
 //! Forwards requests to the leader of their shard, on behalf of clients that are not cluster-aware.
 //!
 //! ```text
-//!  requests ─▶ the known leader ─┬─ replies ─────▶ the client
-//!                 ▲              ├─ retry later ─▶ they had no effect: retry at the new leader
-//!                 ├──────────────┤
-//!                 └── unreachable┤
-//!                                └─ no answer ─▶ a read: retry; a write: its outcome is unknown
+//!  send to the last known leader
+//!     ├─ it replies ───────────▶ pass the reply to the client
+//!     ├─ it no longer leads ───▶ nothing was executed, so retry on the new leader
+//!     ├─ it is unreachable ────▶ nothing was received, so retry
+//!     └─ no response arrives ──▶ retry a read; for a write, report an unknown outcome
 //! ```
 
 use std::sync::Arc;
@@ -111,8 +111,8 @@ async fn forward_within(
 /// Waits until shortly after another node has replaced `leader`. A frozen leader keeps its
 /// connections open, so its failure has to be detected this way.
 async fn await_successor(member: &Member, shard: ShardId, leader: NodeId) {
-    // This node may not have learned of `leader`'s election yet. Remember the leader that it
-    // currently knows, so that a predecessor of `leader` is not mistaken for a successor.
+    // Remember which leader this node currently knows. If this node has not learned of the latest
+    // election yet, that is the previous leader, which must not be mistaken for a new one.
     let earlier = member.leader_of(shard);
     let mut unreplaced = Instant::now();
     while unreplaced.elapsed() < member.timing().scale(FORMER_LEADER_TIMEOUT) {

@@ -5,7 +5,7 @@
 //!             ├▶ keyspace ─┤
 //!             ├▶ watch ────┤
 //!             └▶ scatter ──┼─▶ client ═ one call ═▶ answer ─────────┐
-//!  a source ───▶ replay ───┤   finds the leader, retries            ├─▶ a connection of a worker
+//!  a source ───▶ replay ───┤   finds the leader, retries            ├─▶ the receiver's worker
 //!  PUBLISH ────▶ relay ────┘                                        │
 //!  a whole connection ───────▶ replicated ═ tunnel, no retries ═════┘
 //! ```

@@ -1,7 +1,7 @@
 //! Relays published messages to the other nodes.
 //!
 //! ```text
-//!  PUBLISH ─▶ a queue for each node ─ all that waits, as one request ─▶ the node ─▶ its subscribers
+//!  PUBLISH ─▶ one queue per node ─▶ batched into one request ─▶ that node's subscribers
 //! ```
 //!
 //! Only one request per node is in flight at a time, which keeps the messages in order. Messages

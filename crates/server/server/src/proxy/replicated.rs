@@ -5,8 +5,8 @@
 //! of its tunnels are multiplexed over one link.
 //!
 //! ```text
-//!  client ─▶ leader                      serves it
-//!  client ─▶ follower ═ tunnel ═▶ leader  serves it in the same way
+//!  client ─▶ leader                        a direct connection
+//!  client ─▶ follower ═ tunnel ═▶ leader   served by the leader like a direct connection
 //! ```
 //!
 //! | module | contents |

@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  8de1787ba490483314a4d30f1c628bc5025eb761 1207 3 plain exact
-//!  replication id                           │    │ │     └ how the data fits the offset
+//!  replication id                           │    │ │     └ accuracy of the offset
 //!                                      offset    │ └ `search` if the source has had an index
 //!                                                └ the database that the stream has selected
 //! ```

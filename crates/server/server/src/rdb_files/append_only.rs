@@ -2,9 +2,9 @@
 //! them as outdated.
 //!
 //! ```text
-//!  outdated: Redis refuses a line of the manifest ─ `BGREWRITEAOF`, graceful shutdown ─▶ a new base
-//!      ▲                                                                                     │
-//!      └───────────────────── a start; the server no longer appends ─────────────────────────┘
+//!  outdated (Redis rejects the manifest) ─ `BGREWRITEAOF` or graceful shutdown ─▶ up to date
+//!      ▲                                                                              │
+//!      └───────────── the server starts up, or stops appending to the files ──────────┘
 //! ```
 //!
 //! Each chunk that the server appends begins with the annotation `#aryavarth:LENGTH`, which Redis

@@ -79,8 +79,8 @@ pub(crate) trait CommandSink {
     /// Fails if it is unknown which commands were applied.
     fn send(&mut self, batch: &[u8], offsets: Vec<u64>) -> io::Result<()>;
 
-    /// Waits until at most `in_flight` batches remain unapplied, and returns the commands that were
-    /// rejected.
+    /// Waits for batches to be applied, and returns the commands that were rejected. `in_flight` is
+    /// the number of batches that may still be outstanding on return.
     fn refusals(&mut self, in_flight: usize) -> io::Result<Vec<RejectedCommand>>;
 }
 

@@ -42,8 +42,8 @@ enum Fate {
     Served,
     /// The store is moved to another folder, and the Redis data files are loaded in its place.
     Kept,
-    /// The Redis files replace the store, which is deleted because it has no unique data or because
-    /// `keep-replaced-data` is `no`.
+    /// The store is deleted, and the Redis data files are loaded in its place. This happens if
+    /// deleting the store loses no data, or if `keep-replaced-data` is `no`.
     Discarded,
 }
 
@@ -312,9 +312,9 @@ impl Inspection<'_> {
                 return Ok(RedisFilesState::Unchanged);
             }
             Some(_) if !self.known.is_rewritten(file) => return Ok(RedisFilesState::Unchanged),
-            // The file has been copied into the directory again, with the same content. It
-            // overrides the store's later writes only if the server runs as a drop-in replacement
-            // for Redis, because operators would not expect that in other setups.
+            // An identical file has been copied into the directory again. Loading it would discard
+            // the store's later writes, which only an operator who configures the server like Redis
+            // would expect. Otherwise, the intent is unclear.
             Some(_) if choice == DataFileChoice::Open && self.role == ServerKind::Single => {
                 return Ok(RedisFilesState::Unclear);
             }

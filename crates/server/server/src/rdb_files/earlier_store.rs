@@ -1,10 +1,10 @@
 //! Manages the previous store while restored Redis files are loaded in its place.
 //!
 //! ```text
-//!  segments ─ a load begins ─▶ segments-during-load ─ it succeeds ─▶ segments-before-redis-TIME
+//!  segments ─ load begins ─▶ segments-during-load ─ load succeeds ─▶ segments-before-redis-TIME
 //!   │  ▲                                │
-//!   │  └─ it fails, or is interrupted ──┘
-//!   └─ it is not needed any more ─▶ segments-discarded ─▶ removed
+//!   │  └─ load fails or is interrupted ─┘
+//!   └─ store need not be preserved ─▶ segments-discarded ─▶ deleted
 //! ```
 //!
 //! The folder name is the only state, so the next startup can complete any interrupted step.
@@ -47,9 +47,9 @@ fn kept_stores(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(folders)
 }
 
-/// Checks that the limit on the number of preserved stores has not been reached, and that the
-/// volume has room to load at least `needed` bytes while keeping the current store. The error
-/// message lists the operator's options.
+/// Checks that the current store can be preserved during a load. The limit on the number of
+/// preserved stores must not have been reached, and the volume must have enough free space, given
+/// in bytes by `needed`. The error message lists the operator's options.
 pub(super) fn check_disk_space(directory: &Path, store: &Path, needed: u64) -> io::Result<()> {
     let kept = kept_stores(directory)?;
     let free = space::free_space(directory);

@@ -30,8 +30,9 @@ const EXPLANATION: &str = "A server is loading the data of a Redis from this dir
 pub(crate) enum DataFileChoice {
     Rdb,
     AppendOnly,
-    /// Neither kind of file is preferred, because `appendonly` is unset. This does not apply if the
-    /// server was invoked as Redis, because `appendonly` then defaults to `no`.
+    /// `appendonly` is unset, so neither the RDB file nor the append-only files are preferred. A
+    /// server invoked as `redis-server` never gets this value, because its `appendonly` defaults to
+    /// `no`.
     Open,
 }
 

@@ -3,7 +3,7 @@
 //! into waiting folders.
 //!
 //! ```text
-//!  segments ─ a server with other names starts ─▶ segments-waiting-N ─ its own server starts ─▶ segments
+//!  segments ─ another server starts ─▶ segments-waiting-N ─ the store's server starts ─▶ segments
 //! ```
 //!
 //! Each store records its file names in its list of known files. After a crash at any point, a

@@ -3,8 +3,8 @@
 //! again.
 //!
 //! ```text
-//!  dump.rdb, appendonlydir/ ─▶ found ─▶ load ─▶ own connection ─▶ a worker ─▶ write path
-//!            dump.rdb, a client ◀─ save ◀─ dump: a snapshot of the store
+//!  loading:  dump.rdb or appendonlydir/ ─▶ commands ─▶ loopback connection ─▶ normal write path
+//!  saving:   snapshot of the store ─▶ RDB format ─▶ dump.rdb, or a client's connection
 //! ```
 //!
 //! Loading and saving both process one key at a time, so the files may be larger than memory and no

@@ -6,7 +6,8 @@
 //! during that save.
 //!
 //! ```text
-//!  dump.rdb ─ a save fails ─▶ dump.rdb.outdated ─ a save succeeds ─▶ removed, or in `redis-originals/`
+//!  dump.rdb ─ save fails ─▶ dump.rdb.outdated ─ later save succeeds ─▶ deleted, or moved to
+//!                                                                      `redis-originals/`
 //! ```
 //!
 //! A rename needs no free space, and the new name alone records that the file is outdated. The next

@@ -87,7 +87,8 @@ pub(super) fn warn_if_volume_too_small(config: &Config, stats: &Stats) {
     let (for_save, for_both, alternative) = match config.keep_replaced_data {
         Switch::Yes => (
             for_save,
-            // A load requires free space of the size of its file, even if the store is smaller.
+            // Loading a backup requires at least as much free space as the size of the backup file,
+            // even if the resulting store is smaller.
             for_save + stats.log_bytes.max(loaded_bytes),
             ", or set `keep-replaced-data no`, with which a save deletes the loaded file, and a \
              backup that is put back deletes the store, as in Redis",

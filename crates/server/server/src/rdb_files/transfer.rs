@@ -1,7 +1,7 @@
 //! Streams an RDB file to a client, as requested by `redis-cli --rdb`.
 //!
 //! ```text
-//!  a thread: keys ─▶ RDB ─▶ pieces ─▶ channel ─▶ the client's worker: output, as the client reads it
+//!  sending thread: encodes keys as RDB chunks ─▶ bounded channel ─▶ worker ─▶ client
 //! ```
 //!
 //! The channel holds only a few chunks, so a slow client delays only the sending thread, and
@@ -31,8 +31,8 @@ const WRITE_DELAY: u64 = 5;
 /// Maximum number of concurrent RDB transfers.
 const MAX_TRANSFERS: usize = 8;
 
-/// Starts sending an RDB file, framed by the strings `before` and `after`. If the transfer fails
-/// later, `after` is not sent.
+/// Starts sending an RDB file. `before` and `after` are the prefix and suffix that frame the file.
+/// If the transfer fails later, the suffix is not sent.
 ///
 /// # Errors
 /// Fails if there are too many transfers, or if a thread cannot be spawned.
@@ -63,7 +63,7 @@ pub(crate) fn send_rdb(
     })
 }
 
-/// Writes a snapshot to `to` in RDB format, and returns the number of keys.
+/// Writes a snapshot to the given writer in RDB format, and returns the number of keys.
 fn write_rdb(
     server: &Server,
     to: &mut ClientChunkWriter<'_>,

@@ -3,8 +3,11 @@
 //! Operators restore a Redis backup by copying files into the directory, but the store may contain
 //! newer writes. If it is ambiguous which data should be served, the server refuses to start.
 //!
-//! In the table, *files* are those that Redis would load with the same settings. The first matching
-//! row applies:
+//! In the table, *files* are those that Redis would load with the same settings. The server is
+//! either a cluster *node* or a *single* standalone server. A store is *saved* if all its data was
+//! written to the files at the last shutdown, and *unlisted* if it has no list of known files, as
+//! after a restore. It is *in place* if it has not been *copied* since a server last ran on it. The
+//! first matching row applies:
 //!
 //! | files | server | store | verdict |
 //! |---|---|---|---|

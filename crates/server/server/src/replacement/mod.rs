@@ -6,11 +6,11 @@
 //! phase:
 //!
 //! ```text
-//!  phase of the mark   Preparing ─▶ Staging ───── commit ─────▶ Removing ─▶ Moving ─▶ no mark
+//!  phase               Preparing ─▶ Staging ───── commit ─────▶ Removing ─▶ Moving ─▶ done
 //!  the staged keys     discarded    loaded                                  moved to the databases
 //!  the old keys        kept         kept                        removed
 //!  clients read        old keys     old keys                    staged      staged or moved keys
-//!                          └───────────┴─ any failure ─▶ Discarding ─▶ no mark
+//!                          └───────────┴─ any failure ─▶ Discarding ─▶ done
 //! ```
 //!
 //! Clients cannot write until the marker is gone, but they can read throughout. The commit switches

@@ -113,8 +113,8 @@ fn run(server: &Arc<Server>, mark: &ReplacementMarker, shards: &[Vec<u8>]) -> Co
 fn run_and_invalidate(server: &Server, work: impl FnOnce() -> CommandResult) -> CommandResult {
     server.primary.feed.restart("the data is replaced");
     server.checkpoints.record_unlogged_change();
-    // Schedule a save to match Redis, where a replica stores the snapshot that it receives as its
-    // RDB file.
+    // Schedule a save, because a Redis replica also has an up-to-date RDB file after a full
+    // resynchronization.
     server.checkpoints.request_save();
     server.notifier.with_flush_invalidation(work)
 }

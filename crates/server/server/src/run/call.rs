@@ -233,9 +233,9 @@ impl ServerContext<'_, '_> {
         }
     }
 
-    /// Runs a write command inside a transaction or script. If it adds more than [`SMALL_WRITE`]
-    /// bytes to the batch, all of them are charged as client memory, unless it runs outside a
-    /// script and its arguments already account for them.
+    /// Runs a write command inside a transaction or script, and charges the bytes that it adds to
+    /// the batch as client memory. Writes of up to [`SMALL_WRITE`] bytes are not charged. Outside a
+    /// script, a write is also exempt if the earlier charge for its arguments covers it.
     fn run_writing_part(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
         let before = self.lock_write_queue().open_batch_bytes();
         let result = self.run(args, reply);

@@ -2,8 +2,8 @@
 //! connection's worker. Its writes are buffered in a private queue until it commits.
 //!
 //! ```text
-//!  committed data ─▶ commands ─▶ effects in a private queue ─▶ one batch for the shard's queue
-//!                                elements of a new collection ─▶ batches before it
+//!  commands ─▶ private queue ─┬─▶ 1. batches with the elements of new collections, if any
+//!                             └─▶ 2. one final batch with all other writes
 //! ```
 
 use std::cell::Cell;

@@ -19,13 +19,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The longer polling interval used once the first checks have not succeeded.
 const SLOW_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Which copies of a write count toward the number that `WAIT` or `WAITAOF` asks for.
+/// Selects whose acknowledgements count toward the number of replicas that `WAIT` or `WAITAOF` asks
+/// for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AckCountMode {
-    /// Only the copies on the other nodes count. These copies are synced to disk.
+    /// Counts only the other cluster nodes, which sync a write to disk before acknowledging it.
     Synced,
-    /// Counts the copies of a write on other cluster nodes and on replicas, even though a replica
-    /// may hold its copy only in memory.
+    /// Counts both other cluster nodes and external replicas, even though a replica may hold a
+    /// write only in memory.
     Anywhere,
 }
 

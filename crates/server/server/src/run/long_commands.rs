@@ -2,10 +2,10 @@
 //! thread, so that they do not delay other clients.
 //!
 //! ```text
-//!  worker: reads up to 10,000 elements ── more, and nothing was written ──▶ starts again:
+//!  If a command reads more than 10,000 elements before it writes, it restarts on another thread:
 //!
-//!  other thread, reads:                   earlier writes are committed ─▶ snapshot ─▶ run ─▶ reply
-//!  other thread, writes: lock the keys ─▶ earlier writes are committed ─▶ snapshot ─▶ run ─▶ batch ─▶ reply
+//!  read:                wait for earlier writes ─▶ snapshot ─▶ run ─▶ reply
+//!  write:  lock keys ─▶ wait for earlier writes ─▶ snapshot ─▶ run ─▶ commit ─▶ reply
 //! ```
 //!
 //! The [lock](aryavarth_keyspace::write_lock::WriteLock) delays commands that may write the same

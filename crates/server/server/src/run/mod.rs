@@ -4,10 +4,10 @@
 //! up that worker's other clients is rolled back and restarted on another thread.
 //!
 //! ```text
-//!  call ─┬─ on the worker ─▶ reply ─▶ checked
-//!        ├─ many elements, bytes or arguments ─▶ long_commands: on another thread, with `detached` effects
-//!        ├─ nothing to take yet ─▶ waiting: until one of its keys is written
-//!        └─ transaction, script ─▶ a call for each of their commands; all effects in one batch
+//!  ordinary command                    runs on the worker, which validates its reply
+//!  many elements, bytes or arguments   runs on another thread (`long_commands`)
+//!  blocking command without data       waits until one of its keys is written
+//!  transaction or script               runs its commands and commits their writes in one batch
 //! ```
 //!
 //! | module | contents |

@@ -16,12 +16,12 @@
 //! so other clients can read all keys and write the unlocked ones concurrently.
 //!
 //! # Invariants
-//! - Locks are taken in one order: the lent session, the catalog, and then the keys, by ascending
-//!   queue.
+//! - Locks are taken in one order: the session borrowed from the connection, the catalog, and then
+//!   the keys, by ascending queue.
 //! - Writes commit only under a lock that was taken before the unit read anything. A unit that
-//!   writes unexpectedly, or whose snapshot has ended, therefore runs again under a lock. A unit
-//!   with [`Isolation::None`] never runs again, because its effects on the server cannot be rolled
-//!   back.
+//!   writes unexpectedly, or whose snapshot has been invalidated, therefore runs again under a
+//!   lock. A unit with [`Isolation::None`] never runs again, because its effects on the server
+//!   cannot be rolled back.
 
 use std::sync::Arc;
 
@@ -95,9 +95,9 @@ pub(super) enum Isolation {
 pub(super) enum LockScope {
     /// The request's [keys](OffloadedRequest::keys), which it may read in any database.
     Keys,
-    /// The request's keys, if the request reads them only in the selected database. In this case it
-    /// is known in advance which large collections the request uses, so other deleted collections
-    /// can still be cleaned up while it runs.
+    /// The lock covers the request's keys, and the request reads only the selected database. The
+    /// large collections that it uses are therefore known in advance, so the cleanup of unrelated
+    /// deleted collections can continue while it runs.
     KeysOfDatabase,
     /// All keys in the request's shard.
     Shard,

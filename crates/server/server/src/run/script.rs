@@ -4,14 +4,14 @@
 //! it needs the disk or takes too long.
 //!
 //! ```text
-//!  EVAL ─▶ run: on the worker, while it holds the queue of the script's keys
-//!            │ ends ─▶ its effects are in the open batch, as those of a transaction
-//!            │ misses a record ─▶ its effects are taken back, and it runs again after the fetch
-//!            │ takes too long ─▶ its effects are taken back, and it starts again in
+//!  EVAL ─▶ run on the worker, with the write queue of the script's keys locked
+//!            ├ finishes ───▶ the writes stay in the open batch, as for a transaction
+//!            ├ cache miss ─▶ roll back, fetch the record from disk, and retry
+//!            │ takes too long: roll back
 //!            ▼
-//!          long: on a thread of its own, with a private queue; others run concurrently
-//!            │ ends ─▶ its effects are proposed as one batch
-//!            └ SCRIPT KILL ─▶ nothing was written
+//!          restart on a dedicated thread, which buffers the writes in a private queue
+//!            ├ finishes ────▶ the writes are proposed as one batch
+//!            └ SCRIPT KILL ─▶ nothing is written
 //! ```
 //!
 //! The log records the effects of scripts, never the scripts themselves. The `host` module runs the
@@ -82,7 +82,8 @@ impl Program {
         )
     }
 
-    /// Runs the program with the request's arguments, the first `keys` of which are key names.
+    /// Runs the script or function with the request's arguments. `keys` is the number of leading
+    /// arguments that are key names.
     fn run(
         &self,
         (server, thread): (&Server, ExecutionThread),
@@ -154,8 +155,8 @@ pub(crate) fn run(
     program.check(cx)?;
     let invocation = Invocation { program: &program, args, keys, resolver, mode: cx.mode };
     match invocation.run(cx, reply) {
-        // Only a standalone script is moved to another thread here. A script inside a transaction
-        // cannot move without the rest of the transaction.
+        // Move the script to another thread only if it was sent outside a transaction. A script
+        // inside a transaction cannot move without the rest of the transaction.
         Err(CommandError::Again(RestartReason::OtherThread)) if cx.mode == CommandMode::Single => {
             long::offload_script(cx, program, (args, keys), resolver, reply)
         }
@@ -163,7 +164,8 @@ pub(crate) fn run(
     }
 }
 
-/// A call of a script or function with its arguments, the first `keys` of which are key names.
+/// A call of a script or function with its arguments. `keys` is the number of leading arguments
+/// that are key names.
 struct Invocation<'i> {
     program: &'i Program,
     args: Args<'i>,

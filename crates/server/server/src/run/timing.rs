@@ -1,9 +1,12 @@
 //! Measures the execution time of commands and the latency that their clients see.
 //!
 //! ```text
-//!  request read ─▶ evaluated ─▶ synced, or on a majority ─▶ reply may be sent
-//!                 └─ usec ──┘   of INFO commandstats, and of SLOWLOG for all but writes
-//!  └──────────────────────── wait ──────────────────────┘   of /metrics, and of SLOWLOG for writes
+//!  request read ─▶ executed ─▶ synced or replicated to a quorum ─▶ reply may be sent
+//!                 └── (1) ──┘
+//!  └──────────────────────────── (2) ─────────────────────────┘
+//!
+//!  (1) execution time: shown by INFO commandstats, and by SLOWLOG for commands that do not write
+//!  (2) client latency: shown by /metrics, and by SLOWLOG for writes
 //! ```
 
 use std::time::Duration;

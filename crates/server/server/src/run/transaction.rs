@@ -1,11 +1,10 @@
 //! Runs the commands of a transaction atomically, with all their writes in one batch.
 //!
 //! ```text
-//!  WATCH k ─▶ flag, raised by any write to k
-//!  MULTI ─▶ commands are queued, checked but not run
-//!  EXEC ─▶ flag raised? nothing happens, the reply is null
-//!          otherwise all commands run while the queue is locked, so no other write comes between,
-//!          and their writes are in one batch
+//!  WATCH k   registers a flag that is set by any write to k
+//!  MULTI     subsequent commands are validated and queued
+//!  EXEC      replies with null if the flag is set; otherwise runs all commands with the write
+//!            queue locked, so that no other write can interleave
 //! ```
 
 mod long;

@@ -7,9 +7,9 @@
 //! commit.
 //!
 //! ```text
-//!  run ─┬─ a result, or an error that Redis has too ─▶ commit: one batch, then the other effects
-//!       ├─ CommandError::Again(needs) ───────────────▶ undone; runs again with what it needs
-//!       └─ CommandError::Limit, or a fault ──────────▶ undone; the client gets the error
+//!  run ─┬─ success, or an error that Redis also returns ─▶ commit, then release the other effects
+//!       ├─ CommandError::Again(reason) ──────────────────▶ roll back, resolve the cause, retry
+//!       └─ CommandError::Limit, or a server failure ─────▶ roll back, reply with the error
 //! ```
 //!
 //! The same code runs a unit on any thread. On a worker, its writes go into the open batch of the

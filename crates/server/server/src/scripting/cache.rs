@@ -1,8 +1,8 @@
 //! The cache of scripts that clients can run by their SHA-1 digest.
 //!
 //! ```text
-//!  EVAL ────────▶ evaluated: the oldest that were not used lately make way for new ones
-//!  SCRIPT LOAD ─▶ loaded: kept until SCRIPT FLUSH; refused if they take too much memory
+//!  added by EVAL          evicted to make room, oldest first, unless recently used
+//!  added by SCRIPT LOAD   kept until SCRIPT FLUSH; the load fails if it exceeds the memory limit
 //! ```
 
 use std::collections::{BTreeMap, VecDeque};
@@ -15,8 +15,8 @@ use aryavarth_lua::Script;
 const MAX_EVALUATED: usize = 4096;
 /// Memory charged for each cached script in addition to its text, in bytes.
 const OVERHEAD: usize = 256;
-/// Scripts cached by `EVAL` may use `script-memory-limit` divided by this number. `LOADED_PART` is
-/// the corresponding divisor for `SCRIPT LOAD`.
+/// Divisor that limits the scripts cached by `EVAL` to one sixteenth of `script-memory-limit`.
+/// `LOADED_PART` is the corresponding divisor for scripts added by `SCRIPT LOAD`.
 const EVALUATED_PART: usize = 16;
 const LOADED_PART: usize = 4;
 
@@ -105,7 +105,8 @@ impl ScriptCache {
         Ok(())
     }
 
-    /// Evicts `EVAL` scripts until one of size `bytes` fits or none are left.
+    /// Evicts scripts cached by `EVAL` until there is room for a new script of the given size, or
+    /// until none are left.
     fn make_room(&mut self, bytes: usize, limit: usize) {
         while self.evaluated.len() >= MAX_EVALUATED
             || (self.evaluated_bytes + bytes > limit && !self.evaluated.is_empty())

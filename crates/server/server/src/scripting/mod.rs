@@ -1,5 +1,5 @@
 //! The server's state for scripts and functions, and the interpreters that run them. The commands
-//! themselves are in `command::scripts` and `command::functions`.
+//! themselves are in `command::scripting`.
 //!
 //! | module | contents |
 //! |---|---|

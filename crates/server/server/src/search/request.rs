@@ -3,7 +3,9 @@
 //! named in the request.
 //!
 //! ```text
-//!  FT._PART definition count word … shard …      the words are a command; a shard is `id:first-last`
+//!  FT._PART definition count argument … shard …
+//!
+//!  The `count` arguments form the search command. Each shard is `id:first_slot-last_slot`.
 //! ```
 //!
 //! The request carries the complete index definition, because a node may not know about a new index

@@ -2,8 +2,9 @@
 //! bounded.
 //!
 //! ```text
-//!  socket ─ read, unless replies wait ─▶ input ─▶ session ─▶ output ─▶ socket
-//!                                                  events ──▶   └─ too much unread: closed
+//!  socket ─▶ input buffer ─▶ session ─▶ output buffer (replies and events) ─▶ socket
+//!
+//!  Reading pauses while replies are unsent. Too much unsent output closes the connection.
 //! ```
 
 use std::io::{self, ErrorKind};

@@ -1,7 +1,7 @@
 //! The event loop that serves the Sentinel port.
 //!
 //! ```text
-//!  wait ─▶ read the overview ─▶ publish what has changed ─▶ accept ─▶ a turn for each connection
+//!  poll ─▶ read cluster state ─▶ publish events ─▶ accept connections ─▶ serve each connection
 //! ```
 //!
 //! Every reply is based on a freshly read overview of the cluster. While clients are connected, the

@@ -64,7 +64,8 @@ pub struct EventPublisher {
 }
 
 impl EventPublisher {
-    /// Updates the announced state to `now`, and returns the events that describe the change.
+    /// Records the current cluster overview as announced, and returns the events that describe how
+    /// it differs from the previous one.
     pub fn update_and_collect_events(
         &mut self,
         now: &ClusterOverview,
@@ -122,8 +123,9 @@ impl EventPublisher {
     }
 }
 
-/// Returns the channels on which to publish events about the instance `now`. These are the channel
-/// `new` if the instance is not in `before`, and the up or down channel if its health has changed.
+/// Compares an instance's current state (`now`) with the previous list of instances, and returns
+/// the channels on which to announce the differences. A newly seen instance is announced on the
+/// channel passed as `new`, and a change of health on `+sdown` or `-sdown`.
 fn changes(before: &[Instance], now: &Instance, new: Channel) -> impl Iterator<Item = Channel> {
     let before = before.iter().find(|before| before.address == now.address);
     let health = match (before.map_or(Health::Up, |before| before.health), now.health) {

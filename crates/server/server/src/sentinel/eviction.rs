@@ -17,7 +17,8 @@ use mio::Token;
 
 use super::connection::Connection;
 
-/// One connection in this many is reserved for clients that do not subscribe.
+/// Divisor that reserves one sixteenth of the Sentinel port's connections for clients without
+/// subscriptions.
 const RESERVED_ONE_IN: usize = 16;
 
 /// Returns the connection to evict, or `None` if there are no connections.

@@ -73,8 +73,8 @@ impl FailoverHandler {
     }
 }
 
-/// Requests a leadership transfer and waits, up to a timeout, until this node sees a leader other
-/// than `from`.
+/// Requests a leadership transfer and waits, up to a timeout, until this node sees a new leader.
+/// `from` identifies the old leader.
 async fn hand_over(node: &ClusterNode, member: &Member, from: NodeId) -> Result<(), String> {
     let until = Instant::now() + TIMEOUT;
     let mut answer = None;

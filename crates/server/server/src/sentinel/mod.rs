@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  Raft group, heartbeats ─▶ overview ─┬─▶ queries: SENTINEL, ROLE, INFO ─▶ connection
-//!                                      └─▶ events: what differs from before ─▶ subscribers
+//!                                      └─▶ events: changes to the overview ─▶ subscribers
 //! ```
 //!
 //! | module | contents |

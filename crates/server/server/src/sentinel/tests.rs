@@ -24,8 +24,8 @@ use super::session::{NextAction, SentinelContext, Session};
 
 const SHARD: ShardId = ShardId(1);
 
-/// Builds the view that node `myself` has of a three-node cluster, in which node 1 is the only
-/// voter and the known leader.
+/// Builds one node's view of a three-node cluster, in which node 1 is the only voter and the known
+/// leader. `myself` is the ID of the observing node.
 fn view(myself: u64) -> ClusterView {
     let node = |id| NewNode {
         id: NodeId(id),

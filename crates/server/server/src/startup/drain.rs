@@ -1,8 +1,8 @@
 //! Waits at shutdown until clients have moved to other nodes.
 //!
 //! ```text
-//!  leaderships transferred ─▶ clients get MOVED ─▶ no request for a while ─▶ connections closed
-//!                                                        ─▶ other nodes have the last replies
+//!  transfer leaderships ─▶ redirect clients with MOVED ─▶ wait until requests stop arriving
+//!                       ─▶ close connections ─▶ deliver the last replies to other nodes
 //! ```
 
 use std::sync::Arc;

@@ -19,7 +19,7 @@ use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
 /// Number of bytes copied each time the lock is taken. Writers are blocked while the lock is held.
 const CHUNK: u64 = 128 << 10;
 
-/// One attempt to copy all files of a store.
+/// One attempt to make a transient store durable by copying all its files to the real disk.
 #[derive(Debug, Default)]
 pub(super) struct CopyAttempt {
     error: Mutex<Option<io::Error>>,
@@ -28,9 +28,9 @@ pub(super) struct CopyAttempt {
 }
 
 impl CopyAttempt {
-    /// Handles the result of an operation on the file copies. If the attempt has already succeeded
-    /// and the store is durable, an error is returned to the caller. Otherwise, the error is saved
-    /// and later makes the attempt fail.
+    /// Handles the result of an operation on a file's durable copy. If the store has already become
+    /// durable, an error is returned to the caller. Otherwise, the error is saved and later makes
+    /// the switch to durable storage fail.
     pub fn record_result(&self, result: io::Result<()>) -> io::Result<()> {
         let Err(error) = result else { return Ok(()) };
         let mut first = self.error.lock();
@@ -41,8 +41,8 @@ impl CopyAttempt {
         Ok(())
     }
 
-    /// Completes the attempt, so that the copied files take the place of the original ones. Fails
-    /// if any operation on the copies has failed.
+    /// Completes the switch to durable storage, in which the files copied to the real disk replace
+    /// the transient ones. Fails if any earlier operation on a copied file has failed.
     pub fn finish(&self) -> io::Result<()> {
         let mut first = self.error.lock();
         first.take().map_or(Ok(()), Err)?;

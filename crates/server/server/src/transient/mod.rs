@@ -1,8 +1,8 @@
 //! Storage for a server without persistence, as requested by `--save "" --appendonly no`.
 //!
 //! ```text
-//!  store ─▶ TransientDisk ─▶ files without names: on a volume, and in memory when that is full
-//!                 └─ CONFIG SET appendonly yes ─▶ copies in dir/segments, which then take over
+//!  store ─▶ TransientDisk ─▶ anonymous files on a volume, or in memory if the volume is full
+//!                 └─ CONFIG SET appendonly yes ─▶ durable copies in dir/segments
 //! ```
 //!
 //! The store's files are unlinked as soon as they are created, so the operating system frees them

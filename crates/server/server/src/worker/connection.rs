@@ -307,8 +307,8 @@ impl Connection {
         }
     }
 
-    /// Sends up to `most` bytes of replies, stopping when the socket is full or [`MAX_FLUSH_TIME`]
-    /// has passed since `now`.
+    /// Sends buffered replies until the socket is full or [`MAX_FLUSH_TIME`] has passed since
+    /// `now`. `most` is the maximum number of bytes to send.
     pub fn flush(&mut self, most: usize, now: Duration) {
         let mut left = most;
         let has_time = || clock::monotonic_now().saturating_sub(now) < MAX_FLUSH_TIME;
@@ -513,8 +513,8 @@ impl Connection {
     }
 }
 
-/// Returns how much to grow a full input buffer that holds `have` bytes and needs `missing` more to
-/// complete its last argument.
+/// Returns the number of bytes by which to grow a full input buffer. `have` is the buffer's current
+/// size, and `missing` is the number of bytes needed to complete the last argument.
 ///
 /// Doubling would use too much memory for a large request. The last increase is based on the number
 /// of bytes still missing. The buffer's final size is then the same however the data arrived, so

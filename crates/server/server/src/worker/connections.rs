@@ -131,8 +131,8 @@ impl Connections {
         self.mark_ready(token);
     }
 
-    /// Sends the replies that may be sent `now`. Most of a long output is left for the connection's
-    /// next turn.
+    /// Sends the replies that are ready. If the output is large, most of it is left for the next
+    /// time the connection is served.
     pub fn send_replies(&mut self, token: usize, now: Duration) {
         self.send_up_to(EARLY_SEND_THRESHOLD, token, now);
     }

@@ -2,11 +2,11 @@
 //! total exceeds the limit.
 //!
 //! ```text
-//!  a connection was served
-//!    └▶ its memory grew, and the total exceeds the limit?
-//!         └▶ mark the largest clients as killed until the others are within the limit
-//!              ├ served by this worker: free their buffers at once
-//!              └ served by another one: notify it; it checks the mark before it serves the client
+//!  after serving a connection
+//!    └▶ if its memory has grown and the total exceeds the limit
+//!         └▶ mark the largest clients as killed until the rest fit within the limit
+//!              ├ client of this worker: free its buffers immediately
+//!              └ client of another worker: notify that worker, which will not serve it again
 //! ```
 //!
 //! The accounting is updated after each connection rather than at the end of the round, so growth

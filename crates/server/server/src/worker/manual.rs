@@ -118,7 +118,7 @@ impl ManualWorker {
         unreachable!("it returns or hangs")
     }
 
-    /// Runs one event loop iteration, waiting up to `longest` for events.
+    /// Runs one event loop iteration. `longest` is the maximum time to wait for events.
     fn run_round(&mut self, longest: Duration) {
         self.worker.poll_once(&mut self.events, longest).expect("polling for events works");
         self.worker.server.jobs.run_queued_inline(&self.worker.server);

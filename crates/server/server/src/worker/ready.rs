@@ -1,9 +1,9 @@
 //! Decides the order in which a worker serves its ready connections.
 //!
 //! ```text
-//!  left by the round before   a b c d e f g h …
-//!  ready since then           x y
-//!  order                      x a b c d y e f g h …
+//!  left over from the previous round   a b c d e f g h …
+//!  newly ready                         x y
+//!  order in which they are served      x a b c d y e f g h …
 //! ```
 //!
 //! When many connections are ready, a round serves only some of them. Every fifth slot goes to a
@@ -157,8 +157,8 @@ mod tests {
         let second = ready.take_all();
         assert_eq!(second, [100, 8, 9, 10, 11, 101, 12, 13, 14, 15, 16, 17, 18, 19, 1]);
         assert!(ready.is_empty());
-        // In this case, the newly ready connections outnumber the groups of connections left over
-        // from the previous round.
+        // Once the leftover connections run out, the remaining newly ready ones are served
+        // consecutively.
         ready.requeue_unserved(vec![1, 2, 3, 4, 5]);
         (10..14).for_each(|token| ready.push(token));
         assert_eq!(ready.take_all(), [10, 1, 2, 3, 4, 11, 5, 12, 13]);

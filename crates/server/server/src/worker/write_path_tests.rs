@@ -2,8 +2,8 @@
 //! reference server runs only the commands that succeeded, and must give the same replies.
 //!
 //! ```text
-//!  commands ─▶ server ─▶ batches ─▶ committed │ refused │ lost, and found later or not
-//!      └── all but those that failed ─▶ a single server ─▶ the same replies
+//!  commands ─▶ server under test ─▶ each batch is committed, rejected, or has an unknown outcome
+//!      └── commands that took effect ─▶ reference server ─▶ replies must match
 //! ```
 
 use std::collections::VecDeque;
@@ -312,8 +312,8 @@ impl World {
         }
     }
 
-    /// Compares all replies with those of a reference server. The final `last` commands must not
-    /// have failed.
+    /// Compares all replies with those of a reference server. `last` is the number of commands at
+    /// the end of the history that must have succeeded.
     fn compare(mut self, last: usize) {
         let output = self.client.take_output();
         let mut replies = &*output;

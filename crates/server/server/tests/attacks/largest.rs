@@ -1,9 +1,11 @@
 //! Sends every command with the largest arguments that the limits allow, as an unprivileged user.
 //!
 //! ```text
-//!  COMMAND DOCS ─▶ many      the repeated argument, very often
-//!                  long      the first text as long as an argument may be
-//!                  extreme   all numbers very high or very low, with a key of each type
+//!  Three kinds of request are generated from COMMAND DOCS:
+//!
+//!  Many      repeats a repeatable argument many times
+//!  Long      gives the first string argument the maximum length
+//!  Extreme   sets all numbers to very high or very low values, for a key of each type
 //! ```
 
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -43,7 +43,7 @@ impl Files {
         std::fs::write(self.0.join(format!("{node}.{kind}")), text).unwrap();
     }
 
-    /// Issues a certificate for a node's peer address that expires after `valid`.
+    /// Issues a certificate for a node's peer address with the lifetime given by `valid`.
     fn issue(&self, cluster: &TestCluster, node: usize, authority: &Authority, valid: Duration) {
         self.issue_for(
             cluster.peer_address(node).rsplit_once(':').unwrap().0,

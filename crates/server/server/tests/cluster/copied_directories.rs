@@ -76,8 +76,8 @@ fn copies_wait_while_a_node_of_production_restarts_and_a_fork_makes_them_indepen
     await_reply(&production, 0, "SET snapshots none", "OK");
     let before = members(&production, 0);
 
-    // Simulate a supervisor that keeps restarting the copies, first while all the original nodes
-    // run and then while one is down.
+    // Simulate a supervisor that keeps restarting the nodes that run on the copied volumes, first
+    // while all the original nodes run and then while one is down.
     for node in 0..3 {
         staging.start_process(node);
         assert_eq!(staging.await_exit(node), REFUSED, "{}", staging.log(node));

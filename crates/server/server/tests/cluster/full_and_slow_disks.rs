@@ -136,7 +136,8 @@ pub struct SyscallDelay {
 }
 
 impl SyscallDelay {
-    /// Delays each disk sync of a process by `micros` microseconds. Requires root and `strace`.
+    /// Delays each disk sync of a process by the given number of microseconds. Requires root and
+    /// `strace`.
     pub fn delay_syncs(process: &str, micros: u32) -> SyscallDelay {
         let inject = format!("inject=fdatasync,fsync,msync:delay_exit={micros}");
         SyscallDelay::attach(&[
@@ -171,7 +172,7 @@ impl SyscallDelay {
         SyscallDelay { strace, log }
     }
 
-    /// Waits until at least `syncs` disk syncs have been delayed.
+    /// Waits until at least the given number of disk syncs have been delayed.
     fn await_held_up(&self, syncs: usize) {
         let log = || std::fs::read_to_string(self.log.path()).unwrap();
         eventually("syncs are delayed", || log().matches("(DELAYED)").count() >= syncs);

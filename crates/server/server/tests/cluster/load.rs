@@ -104,7 +104,7 @@ impl LoadGenerator {
         self.seen.lock().iter().filter(|call| call.end.is_some()).count()
     }
 
-    /// Waits until `additional_replies` additional requests have been answered.
+    /// Waits until the given number of additional requests have been answered.
     pub fn await_replies(&self, additional_replies: usize) {
         let mut waited = Stopwatch::begin();
         let before = self.answered();

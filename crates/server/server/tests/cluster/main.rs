@@ -5,8 +5,8 @@
 //! history is linearizable, that the counters are exact, and that all replicas hold the same data.
 //!
 //! ```text
-//!  clients ── SET GET INCR DEL, each reply saved ──▶ nodes on 127.0.0.x, killed and paused under load
-//!     └──▶ history ─▶ linear? counters exact? replicas equal?
+//!  clients ── SET, GET, INCR, DEL ──▶ nodes on 127.0.0.x, which are killed and paused
+//!     └──▶ recorded history ─▶ linearizable? counters exact? replicas identical?
 //! ```
 //!
 //! A request that was sent but never answered has an unknown outcome. The checks allow it to take

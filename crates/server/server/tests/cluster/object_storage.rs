@@ -51,13 +51,14 @@ impl Bucket {
         Some(self.histories().last()?["restorable"].as_array()?.last()?["to"].as_str()?.to_owned())
     }
 
-    /// Returns the path of `inside` within the directory of the bucket's only backup history.
+    /// Resolves a relative path against the directory of the bucket's only backup history.
     fn path(&self, inside: &str) -> std::path::PathBuf {
         let history = self.directory.path().read_dir().unwrap().next();
         history.map_or(self.directory.path().to_owned(), |it| it.unwrap().path()).join(inside)
     }
 
-    /// Restores the backup into the directory `to`, and returns the command's exit code and output.
+    /// Restores the backup into the given directory, and returns the command's exit code and
+    /// output.
     fn restore(&self, to: &Path, options: &[&str]) -> (Option<i32>, String) {
         let mut command = Command::new(crate::program());
         let ended = command

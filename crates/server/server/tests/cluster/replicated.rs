@@ -298,8 +298,8 @@ fn a_follower_reads_its_own_copy_until_the_client_writes() {
     assert_replies(&mut direct, &[("CONFIG GET timeout", "[timeout 77]")]);
 }
 
-/// Continues a `SCAN` for at most `calls` calls, adding the results to `keys`. Returns the next
-/// cursor.
+/// Continues a `SCAN`, adding the results to `keys`, and returns the next cursor. `calls` is the
+/// maximum number of `SCAN` commands to send.
 fn scan(
     at: &mut Connection,
     mut cursor: String,

@@ -2,11 +2,11 @@
 //! every later build must be able to read them.
 //!
 //! ```text
-//!  tests/samples/RELEASE/contents.txt         commands, and what the release has replied
-//!                        server.tar.gz        the directory of a killed server, and its ACL file
-//!                        replicated.tar.gz    those of three killed nodes of a replicated server
-//!                        sharded.tar.gz       the same of a sharded cluster
-//!                        backups.tar.gz       a logical backup, a continuous one, and an export
+//!  tests/samples/RELEASE/contents.txt        read commands and that release's replies
+//!                        server.tar.gz       a killed server's data directory and ACL file
+//!                        replicated.tar.gz   a killed three-node replicated server's directories
+//!                        sharded.tar.gz      a killed sharded cluster's directories
+//!                        backups.tar.gz      a logical backup, a continuous backup, and an export
 //! ```
 //!
 //! All samples of a release contain the same data. Existing samples are never modified; `make.rs`

@@ -13,8 +13,8 @@ pub fn format_problems(status: &Value) -> String {
     problems.map(|problem| format!("{} -> {}\n", problem["what"], problem["action"])).collect()
 }
 
-/// Waits until node `asked` reports node `id` as unreachable because of `cause`, with advice that
-/// contains `remedy`.
+/// Polls the cluster status on one node (`asked`) until it reports another node (`id`) as
+/// unreachable. The report must contain the given cause and remedy.
 pub fn wait_for_unreachable_report(
     cluster: &TestCluster,
     asked: usize,

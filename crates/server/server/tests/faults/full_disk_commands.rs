@@ -58,8 +58,8 @@ impl Client {
     /// Sends the commands `add(1)`, `add(2)`, and so on until the disk stays full. A single
     /// rejection is not enough, because compaction may still free some space.
     ///
-    /// Rejections are ignored until more than `least` commands have succeeded, because data from an
-    /// earlier step may still be being deleted in the background.
+    /// `least` is the minimum number of commands that must succeed. Until then, rejections are
+    /// ignored, because data from an earlier step may still be being deleted in the background.
     fn fill(&mut self, least: usize, add: impl Fn(usize) -> String) {
         let mut numbers = 1_usize..;
         let mut stores_next =
@@ -339,8 +339,8 @@ struct PartialTrim {
     removed_percent: i64,
 }
 
-/// The most expensive trims, for which neither the removals nor the remaining elements fit into the
-/// ordinary disk reserve.
+/// The trims that need the most disk space. The ordinary disk reserve can hold neither tombstones
+/// for the removed elements nor a copy of the remaining ones.
 const PARTIAL_TRIMS: [PartialTrim; 5] = [
     PartialTrim {
         add: ("XADD key *", "{n} {v}"),
@@ -402,7 +402,8 @@ impl PartialTrim {
     }
 }
 
-/// Empties a stream whose pending entries, which outlive a trim, are too many to be copied.
+/// Empties a stream that has too many pending entries to copy. Trimming a stream must preserve the
+/// pending entries of its consumer groups.
 fn trim_with_many_pending_entries(client: &mut Client) {
     let groups = ["group", "second", "third"];
     for group in groups {

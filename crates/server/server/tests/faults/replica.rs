@@ -102,7 +102,8 @@ fn has_later_sequences(disk: SimDisk, dir: &Path) -> bool {
 
 /// Crashes a replica at each disk call in turn while it applies `writes`. Returns the number of
 /// full resynchronizations, excluding those needed because a power failure left a gap in the
-/// sequence numbers. At the quick test depth, only one of every `one_in` calls is tried.
+/// sequence numbers. A quick test run samples the disk calls, and `one_in` is the sampling
+/// interval.
 fn crash_during(writes: &str, durability: &str, one_in: u64) -> u64 {
     const READS: &str = "DBSIZE, LLEN list, LLEN long, STRLEN text, SELECT 2, DBSIZE, LLEN list";
     let source = source();

@@ -5,7 +5,7 @@
 //! # A remark.
 //! > SET name "john doe"
 //! OK
-//! @other                         from here on, another connection
+//! @other                         switches to the connection named `other`
 //! > GET name
 //! "john doe"
 //! > TTL name
@@ -18,11 +18,11 @@
 //!
 //! ```text
 //! !config NAME VALUE             before the first command; {dir} is the server's directory
-//! !cluster 4                     it founds a cluster of so many shards; 0: it waits to join one
-//! !restart                       ends the server and starts it again on its directory
-//! !sleep 5ms                     the only way in which time passes for the keys of a single server
+//! !cluster 4                     bootstraps a cluster with 4 shards; with 0, waits to join one
+//! !restart                       restarts the server on the same directory
+//! !sleep 5ms                     advances a standalone server's otherwise frozen expiry clock
 //! ~> COMMAND                     repeats the command until it gets this reply, for background work
-//! !raw BYTES                     sends bytes, with escapes as in "…", and shows all that comes back
+//! !raw BYTES                     sends bytes, with escapes as in "…", and shows the response
 //! !send BYTES                    sends bytes and shows nothing
 //! !block BYTES                   sends a command, and continues once it blocks on a key
 //! !saved                         waits until `BGSAVE` has finished

@@ -51,8 +51,8 @@ impl Session {
         found.unwrap_or_else(|| merge(self.perform(line)))
     }
 
-    /// Reads at least `lines` lines of raw output, and then continues until the connection goes
-    /// quiet.
+    /// Reads at least the given number of lines of raw output, and then continues until the
+    /// connection goes quiet.
     fn receive_raw(&mut self, lines: usize) -> String {
         let mut received = Vec::new();
         let end = poll(TIMEOUT, || {

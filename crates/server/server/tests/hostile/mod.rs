@@ -50,7 +50,7 @@ impl Host {
         client
     }
 
-    /// Waits until the predicate `is_so` holds for the server.
+    /// Waits until the given predicate holds for the server.
     fn wait_until(&self, what: &str, is_so: impl Fn(&Server) -> bool) {
         eventually(what, || is_so(self.server()));
     }

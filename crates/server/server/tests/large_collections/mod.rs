@@ -7,8 +7,9 @@
 //! exceeds 64 KiB when part of it is modified.
 //!
 //! ```text
-//!  models ─▶ commands with expected replies ─▶ one by one, as pipelines, in MULTI ─▶ server ─▶ same?
-//!                                              now and then: a restart, then read everything
+//!  models ─▶ commands and expected replies ─▶ sent singly, pipelined or in MULTI ─▶ compare
+//!
+//!  Occasionally, the server is restarted and all values are read back.
 //! ```
 
 mod bloom;

@@ -21,7 +21,8 @@ pub struct StringModel([Text; KEYS]);
 /// are stored in chunks.
 const END: usize = 200_000;
 
-/// Returns one random letter, repeated a random number of times below `most`.
+/// Returns a string of random length that repeats one random letter. `most` is the exclusive upper
+/// bound on the length.
 fn letters(random: &mut Rng, most: usize) -> String {
     random.lowercase().to_string().repeat(random.usize(1..most))
 }

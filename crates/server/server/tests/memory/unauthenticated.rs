@@ -39,7 +39,7 @@ fn connect(port: &str) -> TcpStream {
 }
 
 /// Opens `count` connections and sends as much of `bytes` on each as the server accepts. Asserts
-/// that the server uses no more than `most` bytes of memory per connection.
+/// that the server stays within the per-connection memory limit, which `most` gives in bytes.
 #[track_caller]
 fn check<W: Write>(
     host: &MeasuredServer,

@@ -114,8 +114,8 @@ impl TlsTestFiles {
     }
 }
 
-/// Builds a TLS client configuration that trusts `trusted` and optionally presents the client
-/// certificate `shown`.
+/// Builds a TLS client configuration. `trusted` is the certificate authority that verifies the
+/// server, and `shown` is the client certificate to present, if any.
 pub fn tls_client_config(
     trusted: &CertificateAuthority,
     shown: Option<&Identity>,

@@ -238,7 +238,7 @@ fn a_replica_saves_the_data_that_has_replaced_its_own() {
     eventually("a save", || file_contains(&directory.path().join("dump.rdb"), "of-the-primary"));
 }
 
-/// Writes `megabytes` MB of incompressible data, as keys of 100 kB each.
+/// Writes the given number of megabytes of incompressible data, as keys of 100 kB each.
 pub fn write_megabytes(client: &mut Connection, prefix: &str, megabytes: usize) {
     let mut state = 1_u64;
     let next = |_| {

@@ -1,9 +1,9 @@
 //! Tests that key counts are exact even when keys with colliding hashes are written blindly, that
 //! is, without reading the existing record.
 //!
-//! A blind write displaces the index entry of a colliding key until the store has verified it, so
-//! the index length is temporarily too low. To provoke this, these stores use only 16 distinct
-//! hashes, and no page of the log is in memory when a key is written.
+//! A blind write overwrites the index entry of any other key with the same hash. The index
+//! therefore has too few entries until the store detects the collision. To provoke this, these
+//! stores use only 16 distinct hashes, and no page of the log is in memory when a key is written.
 
 use std::sync::Arc;
 

@@ -113,8 +113,8 @@ fn a_restart_uses_the_saved_graph() {
     assert!(is_graph_complete(&mut server.client()));
 }
 
-/// Samples an index's backlog while a client writes documents of `words` words as fast as the
-/// server allows.
+/// Samples an index's backlog while a client writes documents as fast as the server allows. `words`
+/// is the number of words per document.
 fn sample_backlogs(documents: usize, words: usize) -> Vec<usize> {
     let server = TestServer::new().set("durability", "os").start();
     let client = &mut server.client();

@@ -53,14 +53,16 @@ impl TestDisk {
         *self.elapsed.lock() += duration;
     }
 
-    /// Calls `begin`, then waits until a background job is suspended at its `nth_read`-th file or
-    /// clock read. The job resumes when the returned sender is dropped.
+    /// Calls `begin`, then waits until a background job is suspended in a file or clock read.
+    /// `nth_read` selects which of the job's reads suspends it. The job resumes when the returned
+    /// sender is dropped.
     pub fn suspend_job(&self, nth_read: usize, begin: impl FnOnce()) -> Sender<()> {
         self.hold("aryavarth-job", nth_read, begin)
     }
 
-    /// Calls `begin`, then waits until a script thread is suspended at its `nth_read`-th file or
-    /// clock read. The script resumes when the returned sender is dropped.
+    /// Calls `begin`, then waits until a script thread is suspended in a file or clock read.
+    /// `nth_read` selects which of the thread's reads suspends it. The script resumes when the
+    /// returned sender is dropped.
     pub fn suspend_script(&self, nth_read: usize, begin: impl FnOnce()) -> Sender<()> {
         self.hold("aryavarth-lua", nth_read, begin)
     }

@@ -2,7 +2,8 @@
 //! Valkey container images. Each source overrides the ones to its left:
 //!
 //! ```text
-//!  variables ◀── mounted files ◀── the command ◀── REDIS_ARGS, …_EXTRA_FLAGS     then the password
+//!  variables ◀── mounted files ◀── container command ◀── REDIS_ARGS, …_EXTRA_FLAGS
+//!  (the password variable is applied last, unless another source has set a password)
 //! ```
 //!
 //! These sources are honored only inside our own image. Elsewhere, a variable such as

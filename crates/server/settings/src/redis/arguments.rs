@@ -1,7 +1,8 @@
 //! Parses the `redis-server` command line.
 //!
 //! ```text
-//!  redis-server [FILE] [--name value …]… [-]     one word may have both: "--requirepass secret"
+//!  redis-server [FILE] [--name value …]… [-]
+//!  (a name and its value may also be passed as one argument: "--requirepass secret")
 //! ```
 
 use std::ffi::OsString;

@@ -2,8 +2,8 @@
 //! the command line.
 //!
 //! ```text
-//!  redis.conf, includes ─┐                       ┌─▶ a setting of this server, by its name or an alias
-//!    standard input (-) ─┼─▶ lines ─▶ directives ┼─▶ an option without effect: kept for CONFIG GET
+//!  redis.conf, includes ─┐                       ┌─▶ a native setting or its alias
+//!    standard input (-) ─┼─▶ lines ─▶ directives ┼─▶ an ignored option, stored for CONFIG GET
 //!       --option value  ─┘                       └─▶ include, user, rename-command
 //! ```
 //!

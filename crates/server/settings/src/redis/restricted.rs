@@ -9,8 +9,8 @@ use super::rule::ValueRule::{Switch, Text, Whole, Word};
 
 pub struct RestrictedOption {
     pub option: RedisOption,
-    /// Returns whether a non-default value is acceptable. It is if the server already behaves in
-    /// the way that the value requests.
+    /// Returns whether the server already behaves as the given non-default value requests, in which
+    /// case the value is accepted.
     holds: fn(&Config, &str) -> bool,
     pub what: &'static str,
     pub advice: &'static str,

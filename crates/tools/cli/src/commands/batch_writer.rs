@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! records ─▶ batch of N ─▶ submit ─▶ … in flight … ─▶ stored
-//!                                                       └▶ (--acknowledge) the count so far
+//!                                                       └▶ --acknowledge prints the record count
 //! ```
 //!
 //! Each batch is submitted without waiting for earlier ones to finish. This lets one sync cover

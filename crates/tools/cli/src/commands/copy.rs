@@ -7,8 +7,8 @@
 //! the copy is incomplete.
 //!
 //! ```text
-//! source: SCAN ─▶ TYPE ─▶ GET or DUMP, PEXPIRETIME ─▶ batches ─▶ the store, here or on a server
-//!           └─ keys changed concurrently ─▶ once more, until none has changed
+//! source: SCAN ─▶ TYPE ─▶ GET or DUMP, PEXPIRETIME ─▶ batches ─▶ local store or server
+//!           └─ keys changed concurrently ─▶ copied again, until a round finds no changes
 //! ```
 //!
 //! Invariants:

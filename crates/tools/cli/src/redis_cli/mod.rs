@@ -2,9 +2,9 @@
 //! health checks keep working.
 //!
 //! ```text
-//! options ─▶ a mode: command, lines of standard input, prompt, scan, pipe, stat, latency, rdb, cluster
+//! options ─▶ mode (command, standard input, prompt, scan, pipe, stat, latency, rdb, cluster)
 //!              │
-//!         repl or ServerConnection, in the dialect of redis-cli ─▶ standard output, byte for byte as redis-cli
+//!         repl or ServerConnection ─▶ standard output, identical to that of redis-cli
 //! ```
 //!
 //! Invariants:

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!  CLIENT TRACKING ON BCAST ─▶ invalidate [key …] ─▶ the keys to copy again
-//!  PING, PING ─▶ after the second reply, all earlier writes are known
+//!  PING, PING ─▶ after the second reply, all earlier writes have been reported
 //! ```
 //!
 //! On Redis 5, or for users who may not run `CLIENT TRACKING`, the fallback is to compare command
@@ -21,8 +21,8 @@ use super::replies::{expect_bytes, failure_from_reply};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 
-/// The key count and total key length at which the backlog of changed keys counts as
-/// [large](ChangeTracker::has_large_backlog).
+/// Number of changed keys at which they are copied early to limit memory use. `MANY_BYTES` is the
+/// corresponding limit on their total length.
 const MANY_KEYS: usize = 100_000;
 const MANY_BYTES: usize = 16 << 20;
 

@@ -6,7 +6,7 @@
 //! ```text
 //!  batch ─┬─▶ node 1   SET SET …      a pipeline for each node
 //!         ├─▶ node 2   SET …
-//!         └─▶ node 3   SET SET …      MOVED, TRYAGAIN ─▶ once more, and what follows it on the same key
+//!         └─▶ node 3   SET SET …      MOVED, TRYAGAIN ─▶ retry
 //! ```
 //!
 //! Invariants:

@@ -391,9 +391,9 @@ impl ServerConnection {
         self.query(&cmd("DISCARD"), CommandAccess::Reads).map(drop)
     }
 
-    /// Reads the replies that follow `MULTI` for a transaction of `commands` commands, and returns
-    /// one result per command. Individual results may be errors even though the other commands were
-    /// executed.
+    /// Reads the replies that follow `MULTI` for a transaction with the given number of commands,
+    /// and returns one result per command. Individual results may be errors even though the other
+    /// commands were executed.
     pub(super) fn read_exec_replies(
         &mut self,
         commands: usize,

@@ -7,7 +7,7 @@
 //!
 //! ```text
 //! --addr, --user, … ─▶ Endpoint ─▶ ServerConnection ─▶ aryavarth_client::Connection
-//!                                   │ └─▶ of a cluster: whichever node has the key, or all of them in turn
+//!                                   │ └─▶ in a cluster: the key's node, or each node in turn
 //!             RemoteStore, RemoteIngest, KeyScanner ─▶ records
 //! ```
 //!

@@ -2,8 +2,8 @@
 //! concurrently, so an unresponsive node causes only a short delay.
 //!
 //! ```text
-//!  node 1 ─▶ accepts the connection, and is silent (frozen, or cut off) ───────▶ reported
-//!  node 2         └─ after HEAD_START ─▶ answers: used
+//!  node 1   tried first            ─▶ never replies (frozen or partitioned) ─▶ warning
+//!  node 2   tried after HEAD_START ─▶ replies ─▶ this connection is used
 //! ```
 
 use std::collections::BTreeMap;

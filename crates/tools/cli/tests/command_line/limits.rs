@@ -79,7 +79,7 @@ const WRITES: &[(&str, &str)] = &[
     ),
 ];
 
-/// Finds the greatest accepted length, up to `most`, by binary search.
+/// Finds the greatest accepted length by binary search. `most` is the upper bound of the search.
 fn longest(most: usize, mut is_accepted: impl FnMut(usize) -> bool) -> Option<usize> {
     let mut accepted = None;
     let mut refused = most + 1;

@@ -3,10 +3,9 @@
 //! a client, and transactions are atomic.
 //!
 //! ```text
-//!  clients ── INCR, SET, DEL, MULTI … EXEC, one by one and many at once ──▶ aryavarth serve
-//!     │ replies counted                                                        ▲
-//!     └──▶ so many? ── kill -9 ────────────────────────────────────────────────┘
-//!  start again, ask for every key, compare with what the clients know; and again
+//!  1. Clients send INCR, SET, DEL and MULTI … EXEC, both singly and in pipelines.
+//!  2. After a given number of replies, the server is killed with SIGKILL.
+//!  3. The server restarts, and every key is compared with the writes that the clients recorded.
 //! ```
 //!
 //! The number of replies before the kill is fixed for each round, but which requests are in flight
@@ -226,8 +225,8 @@ impl ClientModel {
 
 // --- the rounds ---
 
-/// Runs the clients until they have received `enough` replies, then calls `end` to stop the server
-/// while they are still writing.
+/// Runs the clients until they have received the given number of replies, then calls `end` to stop
+/// the server while they are still writing.
 fn load<R>(
     server: TestServer,
     known: &mut [ClientModel],

@@ -95,8 +95,8 @@ struct Transfer {
     /// The time by which the client must have written the downloaded file, in Unix seconds. A file
     /// that was modified later is assumed to be a copy rather than the download itself.
     until: u64,
-    /// Whether the server has already looked for the file at a time when the `until` deadline had
-    /// long passed.
+    /// Whether the download deadline (`until`) had long passed when the server last looked for the
+    /// file. An expired transfer is ignored at the next startup.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_expired: bool,
 }

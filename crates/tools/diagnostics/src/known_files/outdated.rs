@@ -74,8 +74,9 @@ pub fn mark_files_outdated(directory: &Path) -> io::Result<Vec<PathBuf>> {
         }
     }
     if !marked.is_empty() {
-        // Without the handover marker, an identical copy of an append-only file would otherwise
-        // look as if it had been put back.
+        // Record the files' current inodes and timestamps. Otherwise, if an append-only file was
+        // replaced by an identical copy, the next server would mistake that copy for a restored
+        // backup once `HANDOVER_MARKER` is gone.
         for entry in known.list.entries.iter_mut().filter(|entry| superseded.contains(entry)) {
             entry.stamp = FileStamp::from_path(&directory.join(&entry.name));
         }

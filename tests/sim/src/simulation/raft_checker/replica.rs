@@ -44,7 +44,7 @@ impl LogView {
 pub(super) struct CommittedEntry {
     pub(super) term: Term,
     pub(super) contents: u64,
-    /// The entry was committed by the leader of this term or of an earlier one.
+    /// An upper bound on the term in which the entry was committed.
     pub(super) committed_in: Option<Term>,
 }
 
@@ -69,8 +69,8 @@ pub(super) struct Replica {
     pub(super) unsynced: BTreeSet<(u64, Term)>,
     /// The voter configuration in effect at the last purged entry.
     pub(super) base_voters: Option<Voters>,
-    /// The previous voter configuration, and the index at which the log ended when the next
-    /// configuration was committed.
+    /// The previous voter configuration, paired with the index of the end of the log at the time
+    /// when its replacement was committed.
     former_voters: Option<(Voters, u64)>,
     /// The first log index that the replica has not yet treated as committed.
     pub(super) acted: u64,

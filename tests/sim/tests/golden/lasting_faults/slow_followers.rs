@@ -17,7 +17,8 @@ impl Scene {
         (scene, leader, followers)
     }
 
-    /// Sends `writes` multi-key writes 50 ms apart and returns the sum of their latencies.
+    /// Sends the given number of multi-key writes, 50 ms apart, and returns the sum of their
+    /// latencies.
     fn load(&self, to: MachineId, writes: u32) -> Duration {
         let pairs: Vec<_> = (0..KEYS).map(|key| format!("{key} value")).collect();
         let write = |_| {

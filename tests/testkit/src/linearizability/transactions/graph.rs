@@ -1,8 +1,8 @@
 //! The graph of dependencies between transactions, and the search for a cycle in it.
 //!
 //! ```text
-//!  a ─▶ reply 1 ─▶ reply 2 ─▶ reply 3       Each reply is a node, so the order in time needs
-//!           b ───────┘  └─▶ c               three edges for a transaction, not one for each pair.
+//!  a ─▶ reply 1 ─▶ reply 2 ─▶ reply 3    Replies are graph nodes, so real-time order takes three
+//!           b ───────┘  └─▶ c            edges per transaction instead of one per pair.
 //! ```
 
 use std::collections::VecDeque;

@@ -5,8 +5,8 @@
 //! dependencies form a cycle, no serial order exists:
 //!
 //! ```text
-//!  a: read x = [], append y 1        a precedes b, as it missed the 2
-//!  b: read y = [], append x 2        b precedes a, as it missed the 1: a cycle
+//!  a: read x = [], append y 1        a precedes b, because a did not see b's append
+//!  b: read y = [], append x 2        b precedes a, because b did not see a's append
 //! ```
 //!
 //! Each value is appended to its list only once, so a read reveals the order of all earlier

@@ -1,5 +1,5 @@
-//! Tests that a copied data directory never displaces its original, while a node that has really
-//! moved is accepted.
+//! Tests that the cluster never accepts a copied data directory in place of the original node, but
+//! does accept a node that has really moved.
 
 use std::net::SocketAddr;
 
@@ -15,7 +15,7 @@ use crate::membership::claims::UNCONFIRMED_MARKER_FILE;
 use crate::repair::replacement::is_being_replaced;
 use crate::{AdminRequest, NodeError, StartupMode};
 
-/// Returns the id and the peer address of each node, as `place` knows them.
+/// Returns the id and peer address of every cluster member, as known to the given test node.
 fn members(place: &TestNode) -> Vec<(NodeId, SocketAddr)> {
     let topology = place.running_node().topology();
     topology.nodes().map(|node| (node.id, node.peer.to_string().parse().unwrap())).collect()
@@ -165,8 +165,9 @@ fn a_mistyped_address_does_not_lock_the_node_out() {
     assert_eq!(places[1].boot(StartupMode::Resume).unwrap(), BootOutcome::Waits);
     places[1].peer = registered;
     assert_eq!(places[1].boot(StartupMode::Resume).unwrap(), BootOutcome::Runs);
-    // The rejected startup must not leave its marker file behind. If the whole cluster later moved
-    // to new addresses, the marker would prevent this node from being the first to start.
+    // The rejected startup must not leave the directory marked as having an unconfirmed address. If
+    // the whole cluster later moved to new addresses, that marker would prevent this node from
+    // being the first to start.
     assert_eq!(places[1].data_dir().read(UNCONFIRMED_MARKER_FILE).unwrap(), None);
     assert_serving(&places);
 }

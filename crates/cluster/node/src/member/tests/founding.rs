@@ -30,7 +30,7 @@ enum Interrupted {
 
 const CLUSTER: ClusterId = ClusterId(0xF00D);
 
-/// Bootstraps a cluster up to the step `until` and then crashes the node.
+/// Starts bootstrapping a cluster, and crashes the node after the given step.
 fn begin(place: &TestNode, until: Interrupted) {
     let shards = ShardCount::new(SHARDS).unwrap();
     let groups = ShardMap::from(shards).groups();

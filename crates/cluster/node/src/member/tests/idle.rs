@@ -73,7 +73,7 @@ fn wait(places: &[TestNode], seconds: u64) {
     places[0].running_node().run(tokio::time::sleep(Duration::from_secs(seconds)));
 }
 
-/// Writes a key that expires after `seconds` seconds and returns its deadline.
+/// Writes a key that expires after the given number of seconds, and returns its expiry time.
 fn write_expiring(places: &[TestNode], key: &str, seconds: u64) -> UnixMillis {
     let leader = leader_of(places, key);
     let deadline = UnixMillis(leader.store.now().0 + seconds * 1000);

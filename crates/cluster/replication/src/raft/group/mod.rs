@@ -320,8 +320,8 @@ impl Group {
         SnapshotUrgency::for_leader(&self.0)
     }
 
-    /// Purges the applied entries up to `up_to` from this node's log. Followers that still need any
-    /// of them are sent a snapshot instead.
+    /// Purges the applied entries up to the given index from this node's log. Followers that still
+    /// need any of them are sent a snapshot instead.
     ///
     /// # Errors
     /// Returns [`Error::Fenced`](crate::Error::Fenced) or [`Error::Stopped`](crate::Error::Stopped)

@@ -85,8 +85,9 @@ impl Elements<'_, '_, '_> {
         self.change_run(part, suffix, change, &[]).map(drop)
     }
 
-    /// Changes one element. A removal also takes the leading elements of `following` that are in
-    /// the same block, and returns their number.
+    /// Changes one element. If the change is a removal, this also removes the elements listed in
+    /// `following`, for as long as they are in the same block. Returns the number of these
+    /// additional removals.
     fn change_run(
         &mut self,
         part: CollectionPart,

@@ -2,8 +2,8 @@
 //!
 //! ```text
 //!  Names       a c e                             the fields that never expire
-//!  Expiring    b d f                             the others, with their deadlines
-//!  Deadlines   12:00 f │ 12:05 b │ 12:07 d       the same, by deadline
+//!  Expiring    b d f                             the expiring fields, with their deadlines
+//!  Deadlines   12:00 f │ 12:05 b │ 12:07 d       the expiring fields, ordered by deadline
 //!                      └ now: the hash has 3 + 2 fields
 //! ```
 //!

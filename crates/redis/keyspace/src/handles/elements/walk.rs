@@ -97,7 +97,8 @@ impl ElementCursor {
         Ok(self.stretch.get(self.next - 1))
     }
 
-    /// Returns the element of the last step, or `None` before the first step and at the end.
+    /// Returns the element that the cursor yielded most recently, or `None` if the cursor has not
+    /// been advanced yet or has reached the end.
     #[inline]
     pub fn current(&self) -> Option<BufferedElement<'_>> {
         self.stretch.get(self.next.wrapping_sub(1))

@@ -17,12 +17,15 @@ use crate::handles::batch_limits::ELEMENT_OVERHEAD;
 
 /// Minimum number of elements for which searching for whole records is worthwhile.
 const MIN_ELEMENTS: usize = 128;
-/// Number of records that are listed between two checks of the command's memory and client.
+/// Number of records to list before checking again that the command is within its memory budget and
+/// that its client is still connected.
 const RECORDS_PER_STEP: usize = 1024;
-/// Number of records at which the search stops, because no batch could hold more tombstones.
+/// Maximum number of records to select for removal. One batch cannot hold more tombstones than
+/// this.
 const MAX_RECORDS: usize = (MAX_BEFORE_LAST / ELEMENT_OVERHEAD) as usize;
 
-/// Adjacent records that hold only elements which are to be removed.
+/// A run of adjacent records that can be deleted outright, because all of their elements are being
+/// removed.
 pub struct WholeRecords {
     part: CollectionPart,
     keys: Vec<Vec<u8>>,
@@ -40,8 +43,9 @@ impl WholeRecords {
 }
 
 impl Elements<'_, '_, '_> {
-    /// Finds records of `part` whose elements all have a rank in `ranks`, which must be within
-    /// bounds. The result need not include every such record, and is empty for a short range.
+    /// Finds the records in `part` that lie entirely within the range `ranks`, which must be in
+    /// bounds. The search is best-effort: it may miss some records, and it is skipped for short
+    /// ranges.
     pub fn find_whole_records(
         &mut self,
         part: CollectionPart,
@@ -58,7 +62,7 @@ impl Elements<'_, '_, '_> {
         while found.keys.len() < MAX_RECORDS {
             let mut records =
                 self.in_blocks(|it| it.record_keys((&from, &to), RECORDS_PER_STEP))?;
-            // A record is known to end within the range only if another one starts after it.
+            // Leave out the last record, because it may extend past the end of the range.
             let Some((last, _)) = records.pop().filter(|_| !records.is_empty()) else { break };
             self.cx.work_budget().record_element_reads(records.len())?;
             from = last;
@@ -70,13 +74,14 @@ impl Elements<'_, '_, '_> {
         Ok(found)
     }
 
-    /// Removes `records`. No individual element may have been changed since they were found,
-    /// because that can merge or split blocks.
+    /// Deletes `records` from the collection. The caller must not change any element between
+    /// finding the records and deleting them, because such a change can merge or split blocks.
     pub fn remove_whole_records(&mut self, records: &WholeRecords) -> CommandResult {
         if records.keys.is_empty() {
             return Ok(());
         }
-        // Read the summary first, because one that is computed later would already be up to date.
+        // Read the summary before staging the removals. A summary computed afterwards would already
+        // reflect them, so they would be subtracted twice.
         let mut summary = self.summary()?;
         self.cx.work_budget().mark_not_restartable();
         let state = self.cx.access.lock_queue(self.cx.call.queue_id);

@@ -1,10 +1,11 @@
 //! Determines how keyspace-wide commands, such as `KEYS`, see uncommitted writes.
 //!
 //! ```text
+//!  the command                        what it reads
 //!  sees committed writes only         the store
-//!  sees all writes, not in MULTI      the store, after earlier writes have been committed
-//!  in a transaction                   the store, with the uncommitted effects of its queue on top: it
-//!                                     must not wait, nor release its queue to lock others
+//!  sees all writes, not in MULTI      the store, after waiting for earlier writes to commit
+//!  runs in a transaction              the store, overlaid with its own queue's uncommitted writes
+//!                                     (a transaction can neither wait nor lock other queues)
 //! ```
 
 use std::collections::HashMap;

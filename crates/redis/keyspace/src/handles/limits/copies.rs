@@ -2,10 +2,10 @@
 //! explicit accounting.
 //!
 //! ```text
-//!  check_memory        wherever work is counted, as for each element and each copied value
-//!  reserve             before one large allocation
-//!  with_memory_meter   checks memory within a function that has no context
-//!  charge_write        all that the command writes, with its later copies on the way to the log
+//!  check_memory_budget   called as work is done, such as after reading an element
+//!  reserve_memory        called before a single large allocation
+//!  with_memory_meter     lets a function without access to the context check its memory
+//!  charge_write          charges for a write, including the copies made while logging it
 //! ```
 //!
 //! Each of these checks fails when the client memory budget is exhausted, unless the command has
@@ -23,8 +23,8 @@ use crate::memory::MemoryMeter;
 
 /// Size in bytes above which the copies of a write are charged to the client memory budget.
 pub const LARGE_WRITE_BYTES: usize = 1 << 20;
-/// Maximum length in bytes of a request whose copies fit into the free memory allowance of each
-/// command.
+/// Maximum length in bytes of a request that counts as small. Copying such a request stays within
+/// the memory that every command may use without being charged.
 pub(in crate::handles) const MAX_SMALL_REQUEST_BYTES: usize = 64 << 10;
 /// Memory overhead of an element or argument in addition to its contents, in bytes.
 pub const ITEM_MEMORY_OVERHEAD: usize = 64;

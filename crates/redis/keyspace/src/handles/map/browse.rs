@@ -116,8 +116,9 @@ impl<C: NamedCollection> MapView<'_, '_, '_, C> {
         Ok(())
     }
 
-    /// Returns a packed collection that has at least the elements of one scan page, and whether
-    /// Redis would return the whole collection at once instead.
+    /// Returns a packed collection that contains the elements of the requested scan page, and
+    /// possibly others. Also returns whether Redis would reply with one page or with the whole
+    /// collection.
     pub fn scan_page(
         &mut self,
         request: PageRequest,

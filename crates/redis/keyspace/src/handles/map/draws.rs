@@ -19,8 +19,8 @@ pub struct SampleWithReplacement {
     /// Number of draws, which is 0 if the collection is empty.
     pub count: usize,
     elements: Sample,
-    /// The position of each draw among the loaded elements, or `None` if the whole collection is
-    /// loaded and positions are drawn on demand.
+    /// For each random draw, the index of the chosen element in `elements`. `None` if the whole
+    /// collection is loaded, in which case the indexes are drawn while the reply is written.
     positions: Option<Vec<usize>>,
 }
 
@@ -52,8 +52,8 @@ impl SampleWithReplacement {
         Ok(SampleWithReplacement { count, elements, positions })
     }
 
-    /// Writes the sampled elements to the reply by calling `show` with the loaded elements and the
-    /// index of each draw among them.
+    /// Writes the sample to the reply. `show` is called once per draw, and receives the loaded
+    /// elements and the index of the one that was drawn.
     ///
     /// # Errors
     /// Fails if the reply grows too long or the client disconnects.

@@ -6,7 +6,7 @@
 //! ```text
 //!  … 2⁶³ - 2²⁰   2⁶³   2⁶³ + 2²⁰ …
 //!        ▲                  ▲
-//!      LPUSH              RPUSH         LINSERT puts an item halfway between two
+//!      LPUSH              RPUSH         LINSERT uses the midpoint between two positions
 //! ```
 
 use std::iter;
@@ -78,15 +78,17 @@ impl ItemRef<'_> {
     }
 }
 
-/// Iterates over `ranks`, starting at the end `from`.
+/// Iterates over `ranks` in ascending order if `from` is `ListEnd::Left`, and in descending order
+/// otherwise.
 #[inline]
 fn ranks_from(mut ranks: Range<usize>, from: ListEnd) -> impl Iterator<Item = usize> {
     iter::from_fn(move || if from == ListEnd::Left { ranks.next() } else { ranks.next_back() })
 }
 
 impl MapView<'_, '_, '_, List> {
-    /// Calls `visit` with the items at `ranks`, starting at the end `from`, until it breaks.
-    /// `expected` is the number of items that it is likely to need, which are read together.
+    /// Calls `visit` for each list item in the range `ranks`, until `visit` returns `Break`. `from`
+    /// selects the end of the range at which to start. `expected` estimates how many items will be
+    /// visited, so that they can be fetched in one read.
     #[inline]
     pub fn range(
         &mut self,
@@ -129,16 +131,19 @@ impl MapView<'_, '_, '_, List> {
         Ok(())
     }
 
-    /// Returns copies of the items at `ranks`, starting at the end `from`.
+    /// Returns copies of the list items in the range `ranks`. `from` selects the end of the range
+    /// at which to start.
     pub fn copy_range(
         &mut self,
         ranks: Range<usize>,
         from: ListEnd,
     ) -> Result<Vec<ListItem>, CommandError> {
-        // The vector grows with the items, because their memory is checked as they are read.
+        // Do not allocate the full capacity up front, because the memory budget is only checked as
+        // the items are read.
         let mut items = Vec::with_capacity(ranks.len().min(16));
         match &mut self.source {
-            // An owning read moves a very long item out of the cursor instead of copying it again.
+            // Use `next_owned`, which moves a very long item out of the cursor instead of copying
+            // it.
             MapSource::Blocks(cx, blocks) if !ranks.is_empty() => {
                 cx.work_budget().declare_element_reads(ranks.len() as u64)?;
                 let mut elements = blocks.elements::<List>(cx);
@@ -181,8 +186,11 @@ impl CollectionMap<'_, List> {
         view.copy_range(end.outermost_ranks(count, length), end)
     }
 
-    /// Reserves memory for copies of the first `most` items from the end `from` that satisfy
-    /// `select`. Only a long packed list needs this, because blocks are checked as they are read.
+    /// Reserves memory for copying the list items that satisfy `select`. `from` is the end at which
+    /// the search starts, and `most` limits the number of items.
+    ///
+    /// This only affects long lists that are stored in a single record. For a list stored in
+    /// blocks, memory is checked as the items are read.
     #[inline]
     pub fn reserve_copies(
         &self,
@@ -195,15 +203,17 @@ impl CollectionMap<'_, List> {
             Storage::Packed(packed) if packed.bytes.len() > MAX_UNSPLIT_LENGTH => {
                 let values = Items::from_packed(&packed.bytes).iter_from(from);
                 let selected = values.filter(|value| select(value)).take(most);
-                // The vector that collects the items may be only half full.
+                // Count each `ListItem` twice, because a vector's capacity can be double its
+                // length.
                 cx.reserve_memory(selected.map(|it| it.len() + 2 * size_of::<ListItem>()).sum())
             }
             _ => Ok(()),
         }
     }
 
-    /// Checks that a series of `changes` with `bytes` of new values fits into the batch. A single
-    /// change makes this check itself.
+    /// Checks in advance that several item changes fit into the batch together. `changes` is their
+    /// number, and `bytes` is the total length of the new values. Callers that make only one change
+    /// can skip this, because each method checks its own change.
     fn reserve(&self, cx: &mut Context<'_, '_>, changes: usize, bytes: usize) -> CommandResult {
         match &self.storage {
             Storage::Blocks(blocks, _) if !blocks.is_written => {
@@ -238,7 +248,8 @@ impl CollectionMap<'_, List> {
                 if room / LIST_POSITION_GAP <= count as u64 {
                     return Err(NO_POSITION);
                 }
-                // Round to multiples of the gap, so that the positions of popped items are reused.
+                // Round to multiples of `LIST_POSITION_GAP`, so that new items reuse the positions
+                // of popped ones.
                 let first = first.div_ceil(LIST_POSITION_GAP);
                 let last = last / LIST_POSITION_GAP;
                 for (value, distance) in values.zip(1..) {
@@ -256,7 +267,8 @@ impl CollectionMap<'_, List> {
         Ok(length + count)
     }
 
-    /// Moves `items`, which were [peeked](Self::peek) at the opposite end, to the end `to`.
+    /// Moves `items` from one end of the list to the other. `to` is the destination end, and the
+    /// items must have been [peeked](Self::peek) at the opposite end.
     pub fn move_items(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -265,8 +277,8 @@ impl CollectionMap<'_, List> {
     ) -> CommandResult {
         let count = items.len();
         self.reserve(cx, 2 * count, items.iter().map(|item| item.value.len()).sum())?;
-        // Push first, because only the push can be refused. It leaves the positions of the original
-        // items unchanged, but a push on the left increases their ranks.
+        // Push the items before removing the originals, because only the push can be rejected. The
+        // originals keep their storage positions, but a push on the left increases their ranks.
         self.push(cx, to, items)?;
         if to == ListEnd::Left {
             items.iter_mut().for_each(|item| item.rank += count);
@@ -341,8 +353,8 @@ impl CollectionMap<'_, List> {
         })
     }
 
-    /// Removes all items outside of the ranks `kept`. For a list in blocks, this writes either the
-    /// removals or the remaining items, whichever are fewer.
+    /// Trims the list to the range of ranks given in `kept`. If the list is stored in blocks, this
+    /// either deletes the trimmed items or rewrites the remaining ones, whichever is cheaper.
     pub fn retain_range(&mut self, cx: &mut Context<'_, '_>, kept: Range<usize>) -> CommandResult {
         let length = self.view(cx).len()?;
         let removed = length - kept.len();
@@ -414,8 +426,8 @@ impl CollectionMap<'_, List> {
     }
 }
 
-/// Returns the smallest range that contains the ranks of the ordered `items`, and the end of that
-/// range at which they start.
+/// Returns the smallest range that covers the ranks of `items`, which must be sorted. Also returns
+/// `ListEnd::Left` if they are in ascending order, or `ListEnd::Right` if descending.
 #[inline]
 fn rank_span(items: &[ListItem]) -> (Range<usize>, ListEnd) {
     match items.first().zip(items.last()) {
@@ -466,7 +478,8 @@ impl Blocks {
         self.cache_bounds(elements, bounds).map(|()| bounds)
     }
 
-    /// Updates the remembered metadata after items have been added or removed.
+    /// Records the list's new length and invalidates its cached bounds, after items have been added
+    /// or removed.
     fn record_write(&mut self, length: usize) {
         self.is_written = true;
         self.length.set(Some(length));
@@ -484,7 +497,8 @@ impl Blocks {
         let mut elements = self.elements::<List>(cx);
         let kept = self.len(&mut elements)? - items.len();
         let mut bytes = key.len();
-        // Adjacent items take whole blocks with them, whereas scattered ones rewrite their blocks.
+        // Removing adjacent items mostly deletes whole blocks. Removing scattered items rewrites
+        // their blocks, which needs extra room in the batch.
         if rank_span(items).0.len() > items.len() {
             let scattered = items.iter().map(|item| (&item.suffix[..], &item.value[..]));
             bytes += elements.estimate_block_bytes(CollectionPart::Items, scattered)?;

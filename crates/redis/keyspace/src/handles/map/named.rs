@@ -19,8 +19,9 @@ use crate::handles::write::Event;
 const MAX_LINEAR_SEARCHES: usize = 8;
 
 impl<C: NamedCollection> MapView<'_, '_, '_, C> {
-    /// Like [`read`](Self::read), for a closure that passes `names` names to
-    /// [`get_each`](Self::get_each), which decodes a packed value if there are many of them.
+    /// Like [`read`](Self::read), but for a closure that calls [`get_each`](Self::get_each).
+    /// `names` is the number of elements that the closure will look up. If there are many, this
+    /// also reserves the memory for decoding a packed collection.
     #[inline]
     pub fn read_for_names<R>(
         cx: &mut Context<'_, '_>,
@@ -127,8 +128,9 @@ impl<C: NamedCollection> Packed<C> {
 }
 
 impl<'k, C: NamedCollection> CollectionMap<'k, C> {
-    /// Opens the collection at `key` for a command that accesses up to `names` elements by name.
-    /// The number decides whether it is worth building an index for a packed value.
+    /// Opens the collection at `key` for access by element name. `names` is the maximum number of
+    /// elements that the command will access, which determines whether a packed collection is worth
+    /// indexing.
     #[inline]
     pub fn open_for_names(
         cx: &mut Context<'_, '_>,
@@ -247,8 +249,9 @@ impl CollectionMap<'_, Hash> {
         Ok(())
     }
 
-    /// Returns the names of the expired fields that saving a change will drop. These are all
-    /// expired fields of a packed hash, but only the accessed ones of a hash in blocks.
+    /// Returns the names of the expired fields that will be dropped when the hash is saved. A hash
+    /// stored in one record drops all of its expired fields. A hash stored in blocks drops only
+    /// those that the command accessed.
     pub fn expired_names(&self, now: UnixMillis) -> Vec<Vec<u8>> {
         match &self.storage {
             Storage::Packed(packed) => Fields::from_packed(packed.bytes(), UnixMillis(0))

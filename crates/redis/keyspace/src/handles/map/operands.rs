@@ -1,8 +1,8 @@
 //! Computes intersections, unions and differences of sets.
 //!
 //! ```text
-//!  SINTER small large     the members of `small` one by one ─▶ is it in `large`?
-//!  SDIFF  large small     the members of `large` one by one ─▶ is it in `small`?
+//!  SINTER small large     look up each member of `small` in `large`
+//!  SDIFF  large small     look up each member of `large` in `small`
 //! ```
 //!
 //! One set drives the operation, and each of its members is searched for in the others. The cost
@@ -57,7 +57,8 @@ enum Members {
         root: CollectionRoot,
         /// Number of lookups made in this set so far.
         searches: usize,
-        /// The cursor that replaces lookups if members are searched for in storage order.
+        /// A cursor that scans this set sequentially, as in a merge join. If present, it is used
+        /// instead of individual lookups.
         merge: Option<Box<MergeCursor>>,
     },
 }
@@ -164,8 +165,8 @@ impl SetOperands {
         Ok(count)
     }
 
-    /// Calls `visit` with each member, and its score, that is in the first set but in no other.
-    /// `most` is the same hint as in [`intersect`](SetOperands::intersect).
+    /// Calls `visit` with the name and score of each member that is only in the first set. `most`
+    /// is a hint for how many members `visit` will accept before it stops the iteration.
     pub fn subtract(
         mut self,
         cx: &mut Context<'_, '_>,
@@ -188,8 +189,8 @@ impl SetOperands {
         })
     }
 
-    /// Calls `visit` with each member of the set at `index`, consuming that set. `most` is
-    /// the same hint as in [`intersect`](SetOperands::intersect).
+    /// Calls `visit` with each member of the set at `index`, consuming that set. `most` is a hint
+    /// for how many members `visit` will accept before it stops the iteration.
     pub fn drain_set(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -246,13 +247,15 @@ impl Operand {
         })
     }
 
-    /// Opens a merge cursor on each of `others` that is cheaper to read alongside this set than to
-    /// search by name. `most` is the same hint as in [`SetOperands::intersect`].
+    /// Prepares a merge join between this set and `others`. A set gets a merge cursor if scanning
+    /// it is cheaper than looking up members individually. `most` is a hint for how many members
+    /// the caller needs.
     fn prepare_merges(&self, cx: &mut Context<'_, '_>, others: &mut [Operand], most: usize) {
         if !matches!(&self.members, Members::Large { root, .. } if !has_redis_order(root)) {
             return;
         }
-        // Each cursor has its own buffer, so their number must not be left to the client.
+        // Limit the number of cursors, because each has its own buffer and a client can name any
+        // number of sets.
         let similar = others.iter_mut().filter(|it| {
             matches!(it.members, Members::Large { .. })
                 && it.length <= self.length * READS_PER_LOOKUP
@@ -288,7 +291,8 @@ impl Operand {
         }
     }
 
-    /// Loads a set in blocks into memory if its lookups have cost as much as loading it would.
+    /// Loads a large set into memory once the individual lookups in it have cost as much as reading
+    /// the whole set.
     fn load_if_searched_often(&mut self, cx: &mut Context<'_, '_>) -> CommandResult {
         if let Members::Large { searches, merge: None, .. } = self.members
             && searches * READS_PER_LOOKUP >= self.length
@@ -303,8 +307,8 @@ impl Operand {
         Ok(())
     }
 
-    /// Calls `visit` with each member and its score. `most` is the same hint as in
-    /// [`SetOperands::intersect`].
+    /// Calls `visit` with each member and its score. `most` is a hint for how many members `visit`
+    /// will accept before it stops the iteration.
     fn each<'c, 's>(
         self,
         cx: &mut Context<'c, 's>,
@@ -349,14 +353,15 @@ impl Operand {
     }
 }
 
-/// Returns a cursor over a set of `length` members, of which the caller expects to need `most`.
+/// Returns a cursor over a large set. `length` is the size of the set, and `most` is a hint for how
+/// many members the caller needs.
 fn member_cursor(
     cx: &mut Context<'_, '_>,
     root: &CollectionRoot,
     length: usize,
     most: usize,
 ) -> ElementCursor {
-    // Asking for one more member than there are detects the end without another search.
+    // Request one extra member, so that the cursor detects the end of the set without another read.
     Elements::open_parts(cx, root.id, NAMES).full_scan_cursor().with_size_hint(most.min(length + 1))
 }
 

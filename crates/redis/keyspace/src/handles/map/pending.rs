@@ -99,7 +99,8 @@ const fn has_scores<C: Collection>() -> bool {
 }
 
 impl PendingChanges {
-    /// Returns the row of `name`, reading the element if this is its first access.
+    /// Returns the index of the row that buffers the element called `name`. The element is read
+    /// from the store on its first access.
     #[inline]
     pub fn load<C: NamedCollection>(
         &mut self,
@@ -138,7 +139,7 @@ impl PendingChanges {
     }
 
     /// Removes an element that the caller has just read by rank or at random, without looking it up
-    /// again. The element must not have a row yet.
+    /// again. The element must not be in this buffer yet.
     pub fn remove_known<C: NamedCollection>(&mut self, name: &[u8], value: C::Value<'_>) {
         let text = self.rows.add_joined_text(&name_hash(name), name);
         let stored = Some(self.buffer::<C>(name, value));
@@ -158,14 +159,15 @@ impl PendingChanges {
         if has_scores::<C>() { &text[..size_of::<f64>()] } else { text }
     }
 
-    /// Returns the current value in `row`.
+    /// Returns the value of the buffered element at index `row`, including any unsaved change.
     #[inline]
     pub fn value<C: NamedCollection>(&self, row: usize) -> Option<C::Value<'_>> {
         let value = self.rows.value_at(row).current?;
         C::decode_value(self.bytes::<C>(value), value.deadline)
     }
 
-    /// Sets or removes the element `name` in `row`, and returns whether it existed.
+    /// Sets the buffered element at index `row`, or removes it if `value` is `None`. Returns
+    /// whether the element existed before.
     #[inline]
     pub fn update<C: NamedCollection>(
         &mut self,
@@ -213,7 +215,7 @@ impl PendingChanges {
         }
     }
 
-    /// Returns the length of a value that would take as much room in a batch as the changes.
+    /// Estimates how many bytes the buffered changes will take up in a write batch.
     #[inline]
     pub fn estimated_bytes<C: Collection>(&self) -> usize {
         if self.rows.is_empty() {
@@ -345,8 +347,9 @@ impl PendingChanges {
     }
 }
 
-/// Returns the compact encoding that Redis would use after `writes`, which add `growth` elements,
-/// or `None` if the collection outgrows it. Also numbers the new elements in insertion order.
+/// Returns the compact encoding that Redis would use after `writes`, or `None` if the collection no
+/// longer fits one. `growth` is the net change in the number of elements. This also assigns each
+/// new element its number in the insertion order.
 fn next_compact_state<C: Collection>(
     elements: &mut Elements<'_, '_, '_>,
     mut state: CompactEncodingState,

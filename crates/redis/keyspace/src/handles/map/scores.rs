@@ -18,12 +18,16 @@ use crate::handles::collections::MALFORMED;
 use crate::handles::elements::Elements;
 use crate::handles::storage::remainder;
 
-/// Minimum number of removed members for which it may be faster to store the others as a new value.
+/// Minimum number of members that a command must remove before it considers rewriting the rest of
+/// the sorted set instead.
 const MIN_REMOVALS_FOR_COPY: usize = 64;
-/// Maximum size in bytes of the members that are copied to avoid removing the others one by one.
+/// Maximum total size of the remaining members, in bytes, when a range is removed by rewriting the
+/// rest of the sorted set.
 const MAX_COPIED_BYTES: usize = 1 << 20;
-/// Maximum number of bytes that are copied for each removed member. A removal writes about two
-/// tombstones and a copy writes each member twice, so a copy writes up to about four times as much.
+/// Limits the cost of removing a range by rewriting the rest of the sorted set: at most this many
+/// bytes are copied per removed member. The rewrite then writes up to about four times as much as
+/// individual removals would. (A removal writes about two tombstones, and a rewrite stores each
+/// remaining member twice.)
 const COPIED_BYTES_PER_REMOVAL: usize = 4 * remainder::TOMBSTONE_BYTES;
 
 impl MapView<'_, '_, '_, SortedSet> {
@@ -221,8 +225,9 @@ fn view_of<'v, 'c, 's>(
     MapView::new(MapSource::Blocks(cx, blocks))
 }
 
-/// Packs the members outside of `removed`, if storing them as a new value is cheaper than removing
-/// the others. The background sweep then deletes the old blocks without decoding them.
+/// Encodes the members that remain after removing the ranks in `removed`, so that they can be
+/// stored as a new value. The background sweep later deletes the old blocks. Returns `None` if the
+/// members should be removed individually instead.
 fn copy_remainder(
     cx: &mut Context<'_, '_>,
     blocks: &Blocks,
@@ -257,8 +262,9 @@ fn copy_remainder(
 /// A half-open range of key suffixes, in which `None` stands for an unbounded end.
 type SuffixRange<S> = (Option<S>, Option<S>);
 
-/// Converts an interval into a range of key suffixes, or returns `None` if it is empty. `at` gives
-/// the smallest suffix of a value, and `after` the smallest suffix of any greater value.
+/// Converts an interval into a range of key suffixes, or returns `None` if it is empty. The `at`
+/// callback maps a bound to the first suffix that matches it. The `after` callback maps a bound to
+/// the first suffix beyond it.
 fn suffixes<T, S>(
     interval: Interval<T>,
     at: impl Fn(T) -> S,

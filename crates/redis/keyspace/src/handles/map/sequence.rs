@@ -38,8 +38,8 @@ pub fn read_elements(
     found.unwrap_or(Ok((ValueType::List, Vec::new())))
 }
 
-/// Reads only a range of a list or sorted set. `select` maps the collection's length to the
-/// wanted indexes, counted from the end `first`. Returns `None` if the key holds no such
+/// Reads only a range of a list or sorted set. `select` maps the collection's length to the wanted
+/// indexes, and `first` specifies which end has index 0. Returns `None` if the key holds no such
 /// collection or changes its type concurrently, in which case the caller uses [`read_elements`].
 pub fn read_element_range(
     cx: &mut Context<'_, '_>,

@@ -78,8 +78,10 @@ impl<'v, 'c, 's, C: PackedCollection> MapView<'v, 'c, 's, C> {
         }
     }
 
-    /// Like [`read`](Self::read), for a closure that copies or decodes elements. Memory for a copy
-    /// of a packed value is reserved first, because a long name keeps a value of any size packed.
+    /// Like [`read`](Self::read), but for a closure that copies or decodes elements. If the
+    /// collection is stored in a single record, memory for copying it is reserved first. Such a
+    /// record can be very large, because a collection that contains a very long name is never
+    /// split.
     pub fn read_copying<R>(
         cx: &mut Context<'_, '_>,
         key: &[u8],
@@ -134,7 +136,8 @@ pub(super) struct Blocks {
     pub length: Cell<Option<usize>>,
     /// Inclusive bounds on the positions of a list or the encoded scores of a sorted set.
     pub bounds: Cell<Option<(u64, u64)>>,
-    /// Whether the command has written to the blocks, after which it must not replace them.
+    /// Whether the command has modified any blocks. Once it has, it can no longer fall back to
+    /// rewriting the collection as a new value.
     pub is_written: bool,
 }
 
@@ -186,8 +189,9 @@ impl Blocks {
         elements.cache_end_positions(Some(bounds))
     }
 
-    /// Returns a cursor over a list or sorted set that starts at the end `from` of the non-empty
-    /// range `ranks`. Starting at either end of the collection needs no search by rank.
+    /// Returns a cursor for reading the non-empty range `ranks` of a list or sorted set. `from`
+    /// selects the end of the range at which to start. No search by rank is needed if that is also
+    /// an end of the collection.
     pub fn cursor(
         &self,
         elements: &mut Elements<'_, '_, '_>,
@@ -195,7 +199,8 @@ impl Blocks {
         ranks: &Range<usize>,
         from: ListEnd,
     ) -> Result<ElementCursor, CommandError> {
-        // The bounds exclude recently popped elements, which every pop would otherwise skip again.
+        // Restrict the scan to the cached bounds. Otherwise, every pop would have to skip over the
+        // elements that earlier pops removed.
         let (first, last) = self.cached_bounds(elements)?.unwrap_or((0, u64::MAX));
         let start = encode_position_suffix(first);
         let end = last.checked_add(1).map(encode_position_suffix);

@@ -85,7 +85,7 @@ pub struct DataAccess<'s> {
     source: ReadSource,
     /// The lock held while a request reads several records on a follower.
     records_lock: Option<RecordsLock>,
-    /// Bytes that `check_writes` has approved but the current command has not written yet.
+    /// Bytes that `check_writes_fit` has approved but the current command has not written yet.
     unwritten: u64,
     /// Whether the open batch may be proposed to make room for the current command. `false` once
     /// the command may have written something, because all its effects must be in one batch.
@@ -549,7 +549,8 @@ impl DataAccess<'_> {
         self.refused_write = None;
     }
 
-    /// Discards the error and the open change of a command that is being rolled back.
+    /// Discards the write error and the unfinished replication description of a command that is
+    /// being rolled back.
     #[inline]
     pub(in crate::handles) fn clear_failed_command(&mut self) {
         self.change = None;
@@ -557,19 +558,19 @@ impl DataAccess<'_> {
         self.is_torn = false;
     }
 
-    /// Opens a change, whose writes are described to replicas as commands.
+    /// Starts a group of writes that will be replicated as commands instead of as whole values.
     #[inline]
     pub(in crate::handles) fn begin_change(&mut self, change: InProgressChange) {
         self.change = Some(change);
     }
 
-    /// Returns the change that the current command is writing, if any.
+    /// Returns the change that is currently being described for replicas, if any.
     #[inline]
     pub(in crate::handles) fn current_change(&mut self) -> Option<&mut InProgressChange> {
         self.change.as_mut()
     }
 
-    /// Closes and returns the change that the current command was writing, if any.
+    /// Ends and returns the change that was being described for replicas, if any.
     #[inline]
     pub(in crate::handles) fn end_change(&mut self) -> Option<InProgressChange> {
         self.change.take()

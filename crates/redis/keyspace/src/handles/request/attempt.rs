@@ -4,9 +4,9 @@
 //! The request is then rolled back, and runs again once another thread has fetched the record.
 //!
 //! ```text
-//!  begin ─▶ reads fail for records that are not in memory ─▶ end ─ no miss ─▶ the reply counts
-//!    ▲                                                        └ a miss: the writes are taken back
-//!    └──────────────── another thread has fetched the misses ◀─┘
+//!  begin ─▶ reads fail for records that are not in memory ─▶ end ─ no miss ─▶ send the reply
+//!    ▲                                                        └ miss: roll back the writes
+//!    └──────────────── another thread loads the missing data ◀─┘
 //! ```
 //!
 //! Misses are checked when the attempt ends, regardless of how the command handled the failed read.

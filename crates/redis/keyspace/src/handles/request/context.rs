@@ -2,8 +2,8 @@
 //! defined in `read` and [`write`](super::write).
 //!
 //! ```text
-//!  read:   uncommitted effects, if the command must see them ─▶ the store
-//!  write:  into the open batch of the write queue
+//!  read:   checks uncommitted writes (if visible to the command), then the store
+//!  write:  is added to the open batch of the write queue
 //! ```
 //!
 //! A command must see uncommitted writes if it writes, if it is part of a transaction, or if an

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //!  request ─▶ which arguments are keys? ─▶ permissions ─▶ run ─▶ open(key) ─▶ the store
-//!             spec::keys                   acl::check              └ permissions again, no reserved key
+//!             spec::keys                   acl::check              └ recheck permissions,
+//!                                                                    reject reserved keys
 //! ```
 //!
 //! This is defense in depth: even if a command accesses keys that `spec::keys` did not report, it

@@ -1,8 +1,8 @@
 //! Support for commands that block until a key is written, such as `BLPOP`, `BZPOPMIN` and `XREAD`.
 //!
 //! ```text
-//!  BLPOP a 0 ─ finds nothing ─▶ joins the line of `a`
-//!  RPUSH a x ─ has run ─▶ BLPOP runs again, on this thread ─ its reply ─▶ the worker of its client
+//!  BLPOP a 0 ─ finds no items ─▶ joins the wait list of `a`
+//!  RPUSH a x ─ finishes ─▶ BLPOP reruns on this thread ─ reply ─▶ the blocked client's worker
 //! ```
 //!
 //! The write queue stays locked from the push to the pop, so no other client's command can run

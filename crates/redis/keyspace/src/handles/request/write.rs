@@ -1,7 +1,7 @@
 //! The write methods of [`Context`], which stage effects in the open batch and notify clients.
 //!
 //! ```text
-//!  put, remove ─▶ limits ─▶ open batch: the effect, its keyspace events, its description for replicas
+//!  put, remove ─▶ check limits ─▶ stage the write, its keyspace events and replication commands
 //! ```
 //!
 //! Every write is staged together with the keyspace events that it raises. The handle that performs
@@ -74,8 +74,8 @@ impl Context<'_, '_> {
             cx.with_reserved_space_for_copy(is_large_single_record(&value), |cx| {
                 // Most keys get an expiration time only once, so a second change suggests that more
                 // will follow. Move the value into separate records, so that later changes do not
-                // have to copy it. Without space for that copy, leave the value where it is, so
-                // that the store can log only the new deadline.
+                // have to copy it. If the disk has no space for the move, leave the value in place,
+                // so that the store only has to log the new deadline.
                 let value = if earlier.is_some() && has_space_to_copy(cx, &value) {
                     cx.collections().move_to_element_records(key, value)?
                 } else {
@@ -129,8 +129,8 @@ impl Context<'_, '_> {
 
     /// Runs `work` atomically, rolling back all its writes if it fails. The open batch cannot be
     /// proposed in between, so call
-    /// [`check_all`](crate::handles::batch_limits::BatchLimits::check_writes_fit) first when writing
-    /// long values.
+    /// [`check_writes_fit`](crate::handles::batch_limits::BatchLimits::check_writes_fit) first when
+    /// writing long values.
     pub fn write_atomically<R>(
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<R, CommandError>,

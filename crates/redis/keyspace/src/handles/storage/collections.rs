@@ -1,8 +1,8 @@
 //! Reads and writes whole collections, which are stored in one of two forms:
 //!
 //! ```text
-//!  small collection   one record, whose tag is the number of the type
-//!  large collection   a root, and blocks of elements: see `elements`
+//!  small collection   one record, tagged with the collection's type
+//!  large collection   a root record plus blocks of elements (see `elements`)
 //! ```
 //!
 //! Most functions here handle both forms. Commands that need only a few elements use the

@@ -17,7 +17,8 @@ use crate::error::{CommandError, CommandResult};
 use crate::handles::batch_limits::ELEMENT_OVERHEAD;
 use crate::handles::elements::Elements;
 
-/// Maximum number of removals that are applied together, which bounds the list of their keys.
+/// Maximum number of elements to remove in one step. This bounds the memory for the temporary list
+/// of their keys.
 const REMOVALS_PER_STEP: usize = 1024;
 
 /// Whether a write adds, replaces or removes an element.
@@ -40,11 +41,13 @@ pub(in crate::handles) struct ElementWrite<'w> {
     pub kind: WriteKind,
     pub part: CollectionPart,
     pub suffix: Cow<'w, [u8]>,
-    /// The new value. A removal holds the old value, which shows whether a block is affected.
+    /// The element's new value. For a removal, this is the old value, whose length indicates
+    /// whether the element is stored in a block.
     pub value: Cow<'w, [u8]>,
 }
 
-/// The writes of one command to one collection. Those for a single element need no allocation.
+/// The element writes that one command makes to one collection. The list does not allocate if only
+/// one element changes.
 #[derive(Default)]
 pub(in crate::handles) struct ElementWrites<'w> {
     writes: SmallVec<[ElementWrite<'w>; 3]>,
@@ -73,12 +76,13 @@ impl<'w> ElementWrites<'w> {
         self.bytes
     }
 
-    /// Returns the length of a single value that would take as much room in a batch as the writes.
+    /// Estimates how many bytes the writes will take up in a batch, including record overhead.
     pub fn estimated_write_bytes(&self) -> usize {
         self.bytes + (self.len() + 2) * ELEMENT_OVERHEAD as usize
     }
 
-    /// Returns by how many elements the writes shrink the collection, or 0 if they do not.
+    /// Returns the net number of elements that the writes remove, or 0 if the collection does not
+    /// shrink.
     pub fn net_removals(&self) -> usize {
         let removed = self.writes.iter().filter(|it| it.kind == WriteKind::Remove).count();
         let added = self.writes.iter().filter(|it| matches!(it.kind, WriteKind::Add(_))).count();
@@ -113,8 +117,9 @@ impl<'w> ElementWrites<'w> {
         });
     }
 
-    /// Returns whether the writes to the collection `id` at `key` fit into one batch. Many writes
-    /// must be in key order, so that the number of affected blocks can be estimated.
+    /// Returns whether these writes fit into one batch. `key` and `id` identify the collection. A
+    /// long list of writes must be sorted by key first, so that the number of affected blocks can
+    /// be estimated.
     pub fn fit_into_batch(
         &self,
         cx: &mut Context<'_, '_>,
@@ -152,7 +157,8 @@ impl<'w> ElementWrites<'w> {
         }
         cx.work_budget().declare_bytes_to_copy(self.bytes)?;
         let mut elements = Elements::open::<C>(cx, id);
-        // Consecutive removals from one part form a run, and any other write is a run of its own.
+        // Group consecutive removals from the same part of the collection, so that they are applied
+        // together. All other writes are applied individually.
         let runs = self.writes.chunk_by(|one, next| {
             one.part == next.part && one.kind == WriteKind::Remove && next.kind == WriteKind::Remove
         });

@@ -26,8 +26,8 @@ const IN_BLOCK: usize = 8;
 #[derive(Clone, Copy, Debug)]
 pub(in crate::handles) struct ElementSize {
     pub total: usize,
-    /// The part of the total that is the element's name. If the element has a record of its own,
-    /// its tombstone repeats the name.
+    /// The length of the element's name in bytes, which is included in the total size. It matters
+    /// for elements stored in separate records, because their tombstones contain the name.
     pub name: usize,
 }
 
@@ -42,8 +42,9 @@ pub(in crate::handles) fn is_disk_space_low(data: &Data) -> bool {
     data.store.disk_space_stats().is_ok_and(|space| space.free / 2 < data.store.live_bytes())
 }
 
-/// Returns whether to store the `kept` elements as a new collection instead of writing tombstones
-/// for the `removed` ones. `size` computes the size of a typical element in bytes.
+/// Returns whether to rewrite the remaining elements as a new collection instead of writing
+/// tombstones. `kept` and `removed` are element counts, and `size` computes the size of a typical
+/// element.
 #[inline]
 pub(in crate::handles) fn should_rewrite(
     data: &Data,
@@ -56,8 +57,8 @@ pub(in crate::handles) fn should_rewrite(
         && is_rewrite_cheaper_than_delete(kept, removed, size())
 }
 
-/// Returns whether rewriting `kept` elements takes less space than tombstones for `removed`
-/// elements, given a typical element `size` in bytes.
+/// Returns whether rewriting the remaining elements takes less space than writing tombstones.
+/// `kept` and `removed` are element counts, and `size` describes a typical element.
 pub(in crate::handles) fn is_rewrite_cheaper_than_delete(
     kept: usize,
     removed: usize,

@@ -168,8 +168,8 @@ impl ListHandle<'_, '_, '_> {
         list.finish(cx, (KeyEvents::LIST, "lset"), |it| it.set_item(index, item))
     }
 
-    /// Removes up to `most` items equal to `item`, searching from the given end. Returns the number
-    /// removed.
+    /// Removes items equal to `item`, searching from the given end, and returns the number removed.
+    /// `most` is the maximum number to remove.
     pub fn remove(
         &mut self,
         item: &[u8],

@@ -57,8 +57,8 @@ impl ChunkedString {
         Ok(string)
     }
 
-    /// Returns whether the write queue may cache facts about the string. Single-chunk strings are
-    /// excluded, because many of them would evict the open collections.
+    /// Returns whether the write queue may cache this string's metadata. Single-chunk strings are
+    /// not cached, because a large number of them would push collections out of the cache.
     pub fn is_cacheable(self, cx: &Context<'_, '_>) -> bool {
         cx.sees_uncommitted_writes() && self.last > 0
     }

@@ -1,9 +1,9 @@
 //! Partial updates to strings, such as those made by `SETBIT` and `SETRANGE`.
 //!
 //! ```text
-//!  SET key …          one record, however long it is
-//!  SETBIT key 99 1    up to 900 bytes: one record again
-//!                     longer: a root and chunks; later changes write single chunks
+//!  SET key …          stored as one record, regardless of length
+//!  SETBIT key 99 1    up to 900 bytes: rewritten as one record
+//!                     longer: split into chunks, so later updates rewrite only some of them
 //! ```
 //!
 //! A command loads the bytes that it needs, modifies them and saves them, so the same code works

@@ -257,7 +257,8 @@ impl SortedSetHandle<'_, '_, '_> {
         let mut set = CollectionMap::<SortedSet>::open(cx, self.key)?;
         let ranks = span.rank_range(&mut set.view(cx))?;
         if !ranks.is_empty() {
-            // Only replicas need the names of the removed members.
+            // Collect the names of the removed members only if replicas or the change stream need
+            // them.
             let mut removed = changes::is_change_capture_enabled(cx).then(Vec::new);
             set.remove_range(cx, ranks.clone(), removed.as_mut())?;
             set.save(cx, (KeyEvents::SORTED_SET, event), |it| match removed {

@@ -1,10 +1,10 @@
 //! The handle through which commands read and modify a stream.
 //!
 //! ```text
-//!  cx.stream(key).add(&entry)?                   entries
-//!  cx.stream(key).group(name).acknowledge(ids)?  a consumer group
-//!  GroupReader { … }.read(cx, keys, …)?          a consumer of several streams
-//!  cx.stream(key).with_loaded_parts(…)?          any other read
+//!  cx.stream(key).add(&entry)?                   modifies the entries
+//!  cx.stream(key).group(name).acknowledge(ids)?  modifies a consumer group
+//!  GroupReader { … }.read(cx, keys, …)?          reads several streams as a consumer
+//!  cx.stream(key).with_loaded_parts(…)?          performs any other read
 //! ```
 //!
 //! A small stream is stored as one record. A large stream groups its entries into blocks, each

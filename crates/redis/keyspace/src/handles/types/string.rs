@@ -439,9 +439,9 @@ impl StringAccessor<'_, '_, '_> {
         self.string.exists()
     }
 
-    /// Returns the estimate of the HyperLogLog in this string, which the command must not have
-    /// modified. If the string is stored in chunks, the result of `estimate` is cached in memory
-    /// until the next change.
+    /// Returns the cardinality of the HyperLogLog in this string, calling `estimate` unless the
+    /// result is cached. Results for chunked strings are cached until the string changes. The
+    /// command must not have modified the string.
     pub fn cardinality_or_compute(
         &mut self,
         estimate: impl FnOnce(&mut Self) -> Result<u64, CommandError>,

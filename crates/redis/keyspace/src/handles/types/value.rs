@@ -2,9 +2,9 @@
 //! a value consists of a decoded state and an optional body of raw bytes.
 //!
 //! ```text
-//!  let (state, mut value) = cx.value::<T>(key)?;     `None` if the key does not exist
-//!  value.read(…)?;  value.write(…)?;                 the body, if the type has one
-//!  value.save(&state, "event")?;                     until then, nothing is written
+//!  let (state, mut value) = cx.open_module_value::<T>(key)?;   `state` is `None` for a missing key
+//!  value.read(…)?;  value.write(…)?;                           access the raw bytes, if any
+//!  value.save(&state, "event")?;                               nothing is written before this call
 //! ```
 
 use std::convert::Infallible;
@@ -33,11 +33,12 @@ use crate::handles::copies::copy_within_budget;
 use crate::handles::elements::Elements;
 use crate::random::random;
 
-/// Number of accesses to a module value's body after which a command moves off its worker thread.
+/// Number of reads and writes of a module value's raw bytes after which a command moves off its
+/// worker thread.
 const ACCESSES_ON_WORKER: u32 = 100_000;
-/// Maximum number of accesses to a module value's body in one command. A limit is needed because
-/// the number of accesses depends on the value's state and the command's arguments, both of which
-/// the client controls.
+/// Maximum number of accesses to a module value's raw bytes in one command. A limit is needed
+/// because the number of accesses depends on the value's state and the command's arguments, both of
+/// which the client controls.
 const MAX_ACCESSES: u32 = 100_000_000;
 
 const TOO_MANY_ACCESSES: CommandError = CommandError::limit(
@@ -54,9 +55,10 @@ pub struct ModuleValueHandle<'h, 'c, 's, T> {
     key: &'h [u8],
     expires_at: Option<UnixMillis>,
     body: BodyChunkCache,
-    /// The collection ID of the value's body, or `None` if it is not stored in chunks.
+    /// The ID of the collection that holds the value's raw bytes, or `None` if they are not stored
+    /// in chunks.
     id: Option<CollectionId>,
-    /// The length of the module value's body as it is currently stored.
+    /// The stored length of the module value's raw bytes, such as a Bloom filter's bit array.
     stored_length: usize,
     accesses: u32,
     state: PhantomData<T>,
@@ -91,7 +93,8 @@ impl<'h, 'c, 's, T: DataType> ModuleValueHandle<'h, 'c, 's, T> {
         Ok((Some(state.ok_or(MALFORMED)?), value))
     }
 
-    /// Returns a copy of `length` bytes of the body, charging it to the client memory budget.
+    /// Returns a copy of `length` bytes of the value's raw data, charging it to the client memory
+    /// budget.
     pub fn read_bytes(&mut self, offset: usize, length: usize) -> Result<Vec<u8>, CommandError> {
         self.cx.work_budget().declare_bytes_to_copy(length)?;
         self.cx.reserve_memory(length)?;
@@ -106,9 +109,9 @@ impl<'h, 'c, 's, T: DataType> ModuleValueHandle<'h, 'c, 's, T> {
         self.cx.caller.sender.is_trusted()
     }
 
-    /// Writes the module value's state and any changes to its body, and publishes `event`. The key
-    /// keeps its deadline, and replicas and the change stream receive the whole value. Nothing is
-    /// written on failure.
+    /// Writes the module value's state and any changes to its raw bytes, and publishes `event`. The
+    /// key keeps its deadline, and replicas and the change stream receive the whole value. Nothing
+    /// is written on failure.
     pub fn save(self, state: &T, event: &'static str) -> CommandResult {
         self.store(state, event, ChangeCommands::UNDESCRIBED)
     }

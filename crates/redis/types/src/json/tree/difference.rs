@@ -12,12 +12,12 @@ use super::{
     MalformedNode, Tree, scan,
 };
 
-/// A container is rebuilt instead of patched if it has more than this many changes, and also
-/// averages more than one change per `BYTES_OF_CHANGE` bytes of text.
+/// Threshold for rebuilding a JSON container instead of applying changes one by one. The number of
+/// changes must exceed both this value and `text.len() / TEXT_BYTES_PER_CHANGE`.
 const MANY_CHANGES: usize = 16;
-const BYTES_OF_CHANGE: usize = 128;
+const TEXT_BYTES_PER_CHANGE: usize = 128;
 /// Maximum number of array items in one generated `JSON.ARRINSERT` command.
-const ITEMS_OF_COMMAND: usize = 1024;
+const ITEMS_PER_COMMAND: usize = 1024;
 
 /// Describes which part of a container was loaded as text for a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -144,8 +144,8 @@ impl<'t, N: JsonNodeSource + JsonNodeSink> Difference<'_, '_, 't, N> {
                     self.tree.remove_items(&mut array, index..index + count)?;
                 }
                 ItemChange::Insert(range) => {
-                    let indexes = (start + range.start as u64..).step_by(ITEMS_OF_COMMAND);
-                    for (index, items) in indexes.zip(new[range].chunks(ITEMS_OF_COMMAND)) {
+                    let indexes = (start + range.start as u64..).step_by(ITEMS_PER_COMMAND);
+                    for (index, items) in indexes.zip(new[range].chunks(ITEMS_PER_COMMAND)) {
                         self.description.record_change(
                             "JSON.ARRINSERT",
                             &self.path,
@@ -262,7 +262,7 @@ impl<'t, N: JsonNodeSource + JsonNodeSink> Difference<'_, '_, 't, N> {
 }
 
 fn are_many(changes: usize, text: &[u8]) -> bool {
-    changes > MANY_CHANGES.max(text.len() / BYTES_OF_CHANGE)
+    changes > MANY_CHANGES.max(text.len() / TEXT_BYTES_PER_CHANGE)
 }
 
 /// The name and the value of a member.

@@ -3,7 +3,7 @@
 //! element.
 //!
 //! ```text
-//!  root ─▶ object   "id":7,"log":→,"text":→,        a short value is text, a long one a reference
+//!  root ─▶ object   "id":7,"log":→,"text":→,        short values are inline; → is a reference
 //!                                │        └─▶ string   pieces of its text
 //!                                └─▶ array   branch: 120 items │ 118 items
 //!                                                    1,2,3,…     121,122,…        leaves

@@ -103,9 +103,9 @@ impl ContainerKind {
         matches!(self, ContainerKind::Array | ContainerKind::Object)
     }
 
-    /// Returns the target size of a new node, which may grow by a quarter before it is split. The
-    /// sizes are chosen so that a leaf, its ancestors and the root record together take less than 1
-    /// KiB.
+    /// Returns the target size of a new node, in bytes for a leaf and in entries for a branch. A
+    /// node may grow by a quarter before it is split. The sizes are chosen so that a leaf, its
+    /// ancestors and the root record together take less than 1 KiB.
     pub(super) fn capacity(self, height: u8) -> usize {
         match (self, height) {
             (ContainerKind::Names, 0) => 128,
@@ -149,8 +149,8 @@ impl<'t> NodeEntry<'t> {
         NodeEntry { key, text, child: NodeNumber::FIRST }
     }
 
-    /// Returns the entry's share of its node's capacity: its approximate byte size in a leaf, or 1
-    /// in a branch.
+    /// Returns how much this entry counts towards its node's capacity. A leaf entry counts as its
+    /// approximate size in bytes, and a branch entry counts as 1.
     pub fn size(&self) -> usize {
         self.text.len() + 1
     }

@@ -18,9 +18,10 @@ use crate::rdb::stream::StreamLayout;
 use crate::rdb::string::LENGTH_64;
 use crate::validity::ValueValidationError;
 
-/// The first piece of a value is limited to the maximum value length divided by this number.
-const PART_OF_LONGEST: u64 = 2;
-const PART_OF_MEMORY: u64 = 8;
+/// When a value is read in pieces, the byte limit for a piece is at most `1 / PIECE_LENGTH_DIVISOR`
+/// of the maximum value length.
+const PIECE_LENGTH_DIVISOR: u64 = 2;
+const PIECE_MEMORY_DIVISOR: u64 = 8;
 /// Upper bound on the memory overhead of a decoded element, in bytes.
 const ELEMENT_MEMORY: u64 = 256;
 /// The size limit for each piece of a collection after the first. Each such piece is applied as an
@@ -103,11 +104,11 @@ impl<R: BufRead> RdbReader<R> {
 
     /// Returns the number of bytes above which a value is read in pieces.
     pub(super) fn chunking_threshold_bytes(&self) -> u64 {
-        (self.longest as u64 / PART_OF_LONGEST).min(self.memory / PART_OF_MEMORY)
+        (self.longest as u64 / PIECE_LENGTH_DIVISOR).min(self.memory / PIECE_MEMORY_DIVISOR)
     }
 
     pub(super) fn next_chunk_limits(&self) -> ChunkLimits {
-        ChunkLimits { bytes: LATER.bytes.min(self.longest as u64 / PART_OF_LONGEST), ..LATER }
+        ChunkLimits { bytes: LATER.bytes.min(self.longest as u64 / PIECE_LENGTH_DIVISOR), ..LATER }
     }
 
     fn piece(

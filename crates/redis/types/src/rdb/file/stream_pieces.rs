@@ -91,9 +91,8 @@ impl<R: BufRead> RdbReader<R> {
         Ok(entry)
     }
 
-    /// Writes a stream's nodes to a temporary file, starting with those already buffered and
-    /// continuing with the `left` nodes that are still in the input. Returns `None` if a node is
-    /// too long.
+    /// Writes a stream's nodes to a temporary file, first the buffered ones and then the unread
+    /// ones. `left` is the number of unread nodes. Returns `None` if a node is too long.
     fn spool_nodes(&mut self, mut left: u64) -> Result<Option<Spooled>, RdbError> {
         let mut spool = self.create_spool.as_ref().expect("the reader has pieces")()?;
         let size = self.next_chunk_limits();

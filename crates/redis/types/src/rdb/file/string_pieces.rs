@@ -19,8 +19,9 @@ pub(super) struct RemainingString {
 }
 
 impl<R: BufRead> RdbReader<R> {
-    /// Reads a string value. When reading in pieces is enabled, an uncompressed string longer than
-    /// `longest_whole` bytes yields only its first piece.
+    /// Reads a string value. `longest_whole` is a length threshold in bytes. If reading in pieces
+    /// is enabled and an uncompressed string exceeds the threshold, only its first piece is
+    /// returned.
     pub(super) fn read_first_string_chunk(
         &mut self,
         (key, expires_at): (Vec<u8>, Option<u64>),

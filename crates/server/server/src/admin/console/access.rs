@@ -91,19 +91,19 @@ impl ConsoleAccess {
         Ok(database)
     }
 
-    /// Returns whether the user may run the command `words` in database 0.
+    /// Returns whether the user may run the given command in database 0.
     pub fn may_run_command<W: AsRef<[u8]>>(&self, words: &[W]) -> bool {
         self.may_run_command_in_db(Database::FIRST, words)
     }
 
-    /// Returns whether the user may run the command `words` and see the values of all keys in its
+    /// Returns whether the user may run the given command and see the values of all keys in its
     /// reply.
     pub fn may_read_all_values(&self, words: &[&str]) -> bool {
         let known = self.login().zip(registry::resolve(words));
         known.is_some_and(|(login, spec)| login.cached_user().may_read_all_values(spec))
     }
 
-    /// Returns whether the user may run the command `words` in `database`.
+    /// Returns whether the user may run the given command in `database`.
     pub fn may_run_command_in_db<W: AsRef<[u8]>>(&self, database: Database, words: &[W]) -> bool {
         let known = self.login().zip(registry::resolve(words));
         known.is_some_and(|(login, spec)| {

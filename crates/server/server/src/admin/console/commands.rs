@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  { "database": 0, "commands": [["TYPE", "k"], …] }    ─▶  { "replies": ["hash", …] }
-//!  { "database": 0, "commands": [["SCAN", …]], "node": 3 }    the keys of the shards that node 3 leads
+//!  { "database": 0, "commands": [["SCAN", …]], "node": 3 }    scans the shards led by node 3
 //! ```
 
 use std::sync::Arc;

@@ -286,7 +286,8 @@ impl Merged<'_> {
     }
 }
 
-/// Merges the events of several nodes, and returns the newest `most` as JSON, newest first.
+/// Merges the events of several nodes and returns them as JSON, newest first. `most` is the maximum
+/// number of events to return.
 pub fn merge<'e>(events: impl Iterator<Item = (Option<u64>, &'e Event)>, most: usize) -> Value {
     let mut events: Vec<_> = events.collect();
     events.sort_by_key(|(_, event)| event.time);

@@ -195,8 +195,8 @@ impl Totals {
     }
 }
 
-/// Returns the `share` quantile of a histogram, interpolated within its bucket, or `None` if the
-/// histogram is empty.
+/// Returns a quantile of a histogram, interpolated within its bucket, or `None` if the histogram is
+/// empty. `share` selects the quantile as a fraction, such as 0.99.
 fn quantile(counts: &[u64; BUCKETS], share: f64) -> Option<f64> {
     let mut rank = counts.iter().sum::<u64>() as f64 * share;
     for (bucket, count) in counts.iter().enumerate().filter(|(_, count)| **count > 0) {

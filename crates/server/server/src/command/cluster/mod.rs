@@ -1,9 +1,9 @@
 //! The cluster commands for clients and operators: `CLUSTER`, `READONLY`, `READWRITE` and `ASKING`.
 //!
 //! ```text
-//!  view ─▶ replies     SLOTS SHARDS NODES INFO MYID …     what this node knows, without waiting
-//!  store ─▶ slots      COUNTKEYSINSLOT GETKEYSINSLOT      a job, which scans all keys
-//!  words ─▶ requests   DRAIN REMOVE TRANSFER …            a job, which asks other nodes
+//!  SLOTS SHARDS NODES INFO MYID …   answered immediately from this node's view of the cluster
+//!  COUNTKEYSINSLOT GETKEYSINSLOT    run as a background job that scans all keys
+//!  DRAIN REMOVE TRANSFER …          run as a background job that contacts other nodes
 //! ```
 //!
 //! A standalone server supports only `CLUSTER KEYSLOT` and `CLUSTER HELP`. It answers the rest like

@@ -1,8 +1,8 @@
 //! `CLIENT`: lists, names, pauses and kills connections.
 //!
 //! ```text
-//!  a worker updates ─▶ Client ◀─ other threads read
-//!  KILL: mark it as killed, which hides it, and notify its worker
+//!  LIST   reads each connection's shared `Client` record, which its worker keeps up to date
+//!  KILL   marks that record as killed, which hides it from LIST, and notifies the worker
 //! ```
 
 mod kill;

@@ -53,8 +53,9 @@ pub(crate) const COMMANDS: &[Command] = &[
     reading("ft.mget", get, -3)
         .docs("Returns the fields of indexed keys", "8.0.0", "O(N) for N keys")
         .deprecated("8.0.0", "`HGETALL`"),
-    // `FT._PART` runs one node's share of a distributed search. It is not in the `search` category,
-    // so that it never competes for a thread with the search that is waiting for its result.
+    // `FT._PART` runs the local part of a distributed search. It is left out of the `search`
+    // category so that it uses a different thread pool. Otherwise, it could compete for a thread
+    // with the search that is waiting for its result.
     Command::new("ft._part", part)
         .property(CommandProperties::SENT_BY_NODES)
         .arity(-5)

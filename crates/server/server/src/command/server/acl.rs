@@ -1,8 +1,8 @@
 //! `ACL`, which manages users and their permissions.
 //!
 //! ```text
-//!  SETUSER ─▶ another User in its place ─▶ connections see it with their next request
-//!  DELUSER, LOAD ─▶ users that are gone ─▶ their connections are closed
+//!  SETUSER         replaces the user; connections apply the new rules on their next request
+//!  DELUSER, LOAD   close the connections of the users that were deleted
 //! ```
 //!
 //! On a replicated server, these commands modify the cluster-wide users.

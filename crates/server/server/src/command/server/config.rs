@@ -1,7 +1,8 @@
 //! `CONFIG`: reads and changes settings while the server runs.
 //!
 //! ```text
-//!  SET ─▶ LiveConfig: all valid? ─▶ Server::reconfigure: applied ─▶ stored     or nothing changes
+//!  CONFIG SET ─▶ validate all values ─▶ apply them (Server::reconfigure) ─▶ store them
+//!                If any step fails, no setting changes.
 //! ```
 //!
 //! On a replicated server, `SET` changes the cluster-wide settings.

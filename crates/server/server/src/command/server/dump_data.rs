@@ -1,11 +1,13 @@
 //! `DUMPDATA`, the protocol through which `aryavarth backup` reads shards or a standalone server.
 //!
 //! ```text
-//!  BEGIN slot [COPY] ─▶ shard, first slot, last slot, time, settings      MOVED: another node leads the shard
-//!  HOLD [COPY]       ─▶ a list of the same, for all shards that this node leads; its writes wait
-//!  RELEASE           ─▶ OK; they continue
-//!  NEXT              ─▶ database, command, database, command, …           again and again; may be empty
-//!  NEXT              ─▶ the number of keys: the end of a shard
+//!  request             reply and effect
+//!  BEGIN slot [COPY]   the shard's ID, first slot, last slot, timestamp and settings,
+//!                      or MOVED if another node leads the shard
+//!  HOLD [COPY]         those fields for every shard that this node leads; pauses writes
+//!  RELEASE             OK; resumes writes
+//!  NEXT                the next (database, command) pairs, possibly none,
+//!                      or the number of keys once the end of a shard is reached
 //! ```
 //!
 //! If the dump fails with `SNAPSHOTENDED`, the client starts over with the `COPY` option. Closing

@@ -5,8 +5,8 @@
 //! log entries that it holds for the shards that this node leads:
 //!
 //! ```text
-//!  shard 2 (led here): 1 has 40 entries, 3 has 38   ─┐     node 1: 40 + 12
-//!  shard 7 (led here): 1 has 12 entries             ─┴─▶   node 3: 38
+//!  shard 2: node 1 has 40 entries, node 3 has 38  ─┐     offset of node 1: 40 + 12
+//!  shard 7: node 1 has 12 entries                 ─┴─▶   offset of node 3: 38
 //! ```
 //!
 //! While the Redis replication feed is active, its replicas are listed as well and all offsets

@@ -3,8 +3,8 @@
 //!
 //! ```text
 //!  # Server
-//!  redis_version:8.0.0        name:value, with the names of Redis where the meaning is the same,
-//!  aryavarth_version:0.1.0    and names with our own prefix elsewhere
+//!  redis_version:8.0.0        a field with the same meaning as in Redis keeps its Redis name
+//!  aryavarth_version:0.1.0    other fields have the prefix `aryavarth_`
 //! ```
 
 mod commands;

@@ -1,8 +1,9 @@
 //! `COMMAND`, which describes all commands for client libraries and for the hints in `redis-cli`.
 //!
 //! ```text
-//!  registry ─▶ entry    COMMAND, COMMAND INFO: how it is called, where its keys are
-//!           ─▶ manual   COMMAND DOCS: what it does, its arguments as a tree
+//!  module   commands                reports
+//!  entry    COMMAND, COMMAND INFO   each command's arity, flags and key positions
+//!  manual   COMMAND DOCS            each command's description and argument tree
 //! ```
 
 mod entry;

@@ -2,9 +2,9 @@
 //! cluster-aware.
 //!
 //! ```text
-//!  shards, by known leader ─▶ each leader answers for exactly its shards ─▶ the replies are combined
-//!            ▲                              │ it has not led them all the time
-//!            └──────────────────────────────┘
+//!  group shards by leader ─▶ each leader runs the command on its shards ─▶ merge the replies
+//!            ▲                              │ leadership changed during the command
+//!            └──────────── retry ───────────┘
 //! ```
 //!
 //! # Invariant
@@ -200,8 +200,8 @@ impl KeyspaceRequest {
         }
     }
 
-    /// Groups the remaining shards by their known leader, skipping those whose slots are covered by
-    /// the sorted list `done`.
+    /// Groups the remaining shards by their known leader. `done` is the sorted list of shards that
+    /// have already been processed, whose slots are skipped.
     fn leaders(
         &self,
         done: &[ShardWithSlots],

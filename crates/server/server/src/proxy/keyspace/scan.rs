@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  cursor, 53 bits:  [1][mark, 16 bits][position in the leader's store, 36 bits]
-//!  mark = hash of all shards and their leaders + number of leaders that are done
+//!  mark = hash of all shards and their leaders + number of leaders already scanned
 //! ```
 //!
 //! A position is valid only in one store. If a leader changes, the cursor's mark no longer matches

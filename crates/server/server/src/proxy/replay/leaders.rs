@@ -18,8 +18,8 @@ use crate::server::Server;
 /// How long to keep retrying requests without any of them succeeding.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// How long this node waits for outstanding replies after it has lost its `WritePermit`. The next
-/// node to get the permit waits longer than this before it starts writing.
+/// How long this node waits for outstanding replies after losing its `WritePermit`. The next node
+/// to get the permit delays its first write for longer than this timeout.
 const LAST_WAIT: Duration = Duration::from_millis(500);
 
 /// The permission of this node to write to all shards. At most one node holds it at a time.

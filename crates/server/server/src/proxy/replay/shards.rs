@@ -191,8 +191,8 @@ impl<'s> ShardedDestination<'s> {
     }
 
     /// Selects the commands to send next, and returns their indexes grouped by shard and database.
-    /// Each group has no more than `most` commands. Commands whose keys span several shards are
-    /// rejected.
+    /// `most` is the maximum number of commands per group. Commands whose keys span several shards
+    /// are rejected.
     fn next_parts(
         &mut self,
         units: &[Unit<'_>],

@@ -2,10 +2,10 @@
 //! leader keeps ("parks") the watch and identifies it by a ticket.
 //!
 //! ```text
-//!  WATCH            ─▶ the leader watches the keys, and parks the watch ─▶ a ticket
-//!  WATCH, ticket    ─▶ adds keys to the parked watch                    ─▶ a new ticket
-//!  MULTI … EXEC, ticket ─▶ runs with the parked watch
-//!  UNWATCH, DISCARD, the end of the connection ─▶ the ticket is released
+//!  WATCH                          the leader watches the keys and returns a ticket
+//!  WATCH + ticket                 the leader adds the keys to the watch and returns a new ticket
+//!  MULTI … EXEC + ticket          the leader runs the transaction unless a watched key changed
+//!  UNWATCH, DISCARD, disconnect   the leader discards the watch
 //! ```
 //!
 //! # Invariants

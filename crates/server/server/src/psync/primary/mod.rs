@@ -6,9 +6,9 @@
 //! after its offset are still available.
 //!
 //! ```text
-//!  a thread for each replica:  snapshot ─┬─▶ pieces ─▶ the worker of its connection ─▶ replica
-//!                              feed ─────┘                        REPLCONF ACK ◀───────────┘
-//!  one thread for all (upkeep): PING, expired keys, WAIT, timeouts
+//!  one thread per replica:  snapshot ─┬─▶ chunks ─▶ the connection's worker ─▶ replica
+//!                           feed ─────┘                    REPLCONF ACK ◀─────────┘
+//!  one shared thread (`upkeep`): handles PING, key expirations, WAIT and timeouts
 //! ```
 //!
 //! # Invariants

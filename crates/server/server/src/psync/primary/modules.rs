@@ -44,8 +44,8 @@ impl ReplicaFeatures {
         ReplicaFeatures { modules: accepts_module_types(config, announced), producers }
     }
 
-    /// Returns why a replica that supports `offered` must not receive data with these features, or
-    /// `None` if it may.
+    /// Returns the reason why data with these features cannot be sent to a replica, or `None` if it
+    /// can. `offered` holds the features that the replica supports.
     pub fn incompatibility_reason(self, offered: ReplicaFeatures) -> Option<&'static str> {
         if self.modules && !offered.modules {
             return Some("a replica may lack a module: see `replicas-have-modules`");
@@ -116,8 +116,8 @@ impl FeatureScanner {
     }
 }
 
-/// A writer that forwards commands to `to`, and fails at the first one that needs a feature not in
-/// `offered`.
+/// A writer that forwards commands to a replica, and fails at the first command that needs a
+/// feature which the replica does not support.
 pub(super) struct FeatureCheckingWriter<W> {
     pub scanner: FeatureScanner,
     pub offered: ReplicaFeatures,

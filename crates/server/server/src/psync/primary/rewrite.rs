@@ -2,7 +2,8 @@
 //! restore the data.
 //!
 //! ```text
-//!  a snapshot ─▶ the base        the feed ─▶ the file of later commands ─ it is too long ─▶ outdated
+//!  snapshot ─────────▶ base file
+//!  replication feed ─▶ incremental file ─ size limit reached ─▶ files marked as outdated
 //! ```
 //!
 //! With `appendonly no`, only the base file is written, as in Redis. Otherwise, a thread appends

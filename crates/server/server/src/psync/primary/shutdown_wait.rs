@@ -2,8 +2,8 @@
 //! server shuts down.
 //!
 //! ```text
-//!  writes pause ─▶ those in flight are committed ─▶ replicas acknowledge them ─▶ `close_feed`: the feed ends
-//!                                 └─ SHUTDOWN ABORT: writes go on ─┘
+//!  pause writes ─▶ commit in-flight writes ─▶ wait for acknowledgements ─▶ `close_feed`
+//!                  └──────── SHUTDOWN ABORT resumes writes ──────────┘
 //! ```
 
 use std::time::Duration;

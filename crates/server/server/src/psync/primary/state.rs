@@ -12,7 +12,7 @@ use super::role_change::RoleChangeState;
 use super::shutdown_wait::ShutdownWait;
 
 pub(crate) struct Primary {
-    /// The changes for the replicas that follow this server.
+    /// The stream of committed changes that is sent to this server's replicas.
     pub feed: Arc<ReplicationFeed>,
     /// The maintenance thread shared by all replicas, which is started on first use.
     pub upkeep: Mutex<Option<JoinHandle<()>>>,

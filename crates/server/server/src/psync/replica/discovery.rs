@@ -123,8 +123,8 @@ impl MasterDiscovery {
 }
 
 /// Returns whether the server at `address` is a valid failover target. It must respond, and it must
-/// either run Aryavarth or be a promoted replica that shares the replication history of the
-/// position `own`.
+/// either run Aryavarth or be a promoted replica that shares this server's replication history.
+/// `own` is this server's position in that history.
 pub(super) fn is_valid_failover_target(
     address: &ReplicaOfAddress,
     config: &Config,

@@ -50,8 +50,9 @@ pub(super) fn wait_for_wall_clock_catch_up(data: &Data, source_state: &SourceSta
     source_state.end.wait_timeout(Duration::from_millis(ahead).min(LONGEST_LEAD));
 }
 
-/// Lets the expiry clock advance as far as the slowest master allows, which is [`MARGIN`] before
-/// the time at which this replica was last known to have caught up with it.
+/// Advances the expiry clock as far as is safe. For each master, the safe limit is the time at
+/// which this replica last caught up with that master, minus [`MARGIN`]. The earliest of these
+/// limits applies.
 pub(super) fn advance_expiry_clock(data: &Data, source_state: &SourceState) {
     let slowest = source_state.min_over_masters(|master| master.caught_up_to);
     data.expiry_clock().set_pause_time(slowest.max(Some(data.now())));

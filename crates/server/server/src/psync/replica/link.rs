@@ -5,7 +5,7 @@
 //!  PSYNC id offset           ─▶
 //!                            ◀─  +FULLRESYNC id offset, $length, snapshot     or  +CONTINUE [id]
 //!                            ◀─  commands
-//!  REPLCONF ACK offset       ─▶  each second, and when the source asks
+//!  REPLCONF ACK offset       ─▶  every second, and on REPLCONF GETACK
 //! ```
 
 use std::io::{self, ErrorKind, Read, Write};

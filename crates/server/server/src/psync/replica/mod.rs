@@ -2,10 +2,8 @@
 //! migrate without downtime.
 //!
 //! ```text
-//!                            ┌─ snapshot ─┐
-//!  each master ─▶ link ─▶ follow          ├─▶ own connection, or the leaders of `shards`     clients can only read
-//!                            └─ commands ─┘
-//!              ◀─ each second: how much of the stream is durable here
+//!  each master ─ snapshot, then commands ─▶ this replica ─▶ local store, or the shard leaders
+//!              ◀─ durable offset, every second ─┘           (read-only for clients)
 //! ```
 //!
 //! The server being replicated is called the source. If it is a Sentinel or a cluster node,

@@ -2,8 +2,9 @@
 //! alongside the old data.
 //!
 //! ```text
-//!  the disk fills ─▶ the rest of the snapshot is only measured ─▶ would it fit alone? ─ no ─▶ the old data stays
-//!                                            clients get -LOADING ◀─ the old data is removed ◀─ yes
+//!  disk full ─▶ read the rest of the snapshot to measure it ─▶ would it fit without the old data?
+//!                  ├─ no ──▶ keep the old data
+//!                  └─ yes ─▶ delete the old data and retry; clients get -LOADING
 //! ```
 //!
 //! The old data is therefore deleted only after the source has sent one complete snapshot. With

@@ -2,8 +2,9 @@
 //! discovering the masters until replication must start over.
 //!
 //! ```text
-//!  round:  find the masters ─▶ a thread for each: snapshot, stream ─▶ the data differs ─▶ next round
-//!                              this thread: failovers of the source, the expiry clock
+//!  one thread per master   loads the snapshot, then applies the replication stream
+//!  coordinating thread     discovers the masters, follows failovers, advances the expiry clock,
+//!                          and starts a new round if the data has diverged
 //! ```
 //!
 //! The snapshots of all masters replace the dataset together. If one master of a cluster needs to
@@ -35,7 +36,7 @@ pub(super) struct ReplicationAttempt<'s> {
     pub following: &'s SourceState,
     /// Number of masters.
     pub masters: usize,
-    /// The dataset replacement that the incoming snapshots are being staged for, if any.
+    /// The dataset replacement into which the incoming snapshots are being loaded, if any.
     snapshots: Mutex<Option<Snapshots>>,
 }
 

@@ -9,9 +9,9 @@
 //! so that the worker can see where it begins.
 //!
 //! ```text
-//!  follower   expects 120, 164       sends  *0 SET a 1  *0 INCR n
-//!  worker     *0: the unit that ends at 120 begins ─▶ it has run: the position is 120 ─▶ *0: 164 …
-//!  queue      batch:  a │ n │ position 164
+//!  replication thread   announces the end offsets 120 and 164; sends  *0 SET a 1  *0 INCR n
+//!  worker               runs SET ─▶ position = 120 ─▶ runs INCR ─▶ position = 164
+//!  resulting batch      a │ n │ position 164
 //! ```
 //!
 //! # Invariants
@@ -42,8 +42,8 @@ use crate::rdb_files::is_permanent_error;
 /// An empty request that is inserted before each replicated command or transaction to mark its
 /// start. It gets no reply, and cannot be confused with a request from the replication source.
 pub(super) const COMMAND_BOUNDARY_MARKER: &[u8] = b"*0\r\n";
-/// No replication position record is appended to a batch of this many bytes or more. The batch may
-/// end with a very large value, which the store accepts only as the last operation of a batch.
+/// Batch size in bytes from which the replication position is no longer appended to the batch. Such
+/// a batch may end with a very large value, which the store accepts only as the last operation.
 const LONGEST_BATCH: u64 = MAX_SEGMENT_SIZE / 2;
 
 const STOPPED: CommandError =

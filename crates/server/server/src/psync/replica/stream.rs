@@ -173,7 +173,8 @@ impl<'s> MasterStream<'s> {
         Ok((demand, end))
     }
 
-    /// Sends the batch, and waits until at most `in_flight` batches remain unapplied.
+    /// Sends the batch and waits for batches to be applied. `in_flight` is the number of batches
+    /// that may still be outstanding on return.
     fn flush(&mut self, in_flight: usize) -> Result<(), ReplicationFailure> {
         check_apply_result(&self.server.config, self.applier.flush(in_flight))?;
         let applied = if in_flight == 0 { self.position.offset } else { self.sent };

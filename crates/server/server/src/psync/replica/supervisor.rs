@@ -2,8 +2,8 @@
 //! on the cluster's [replication marker](super::cluster_mark).
 //!
 //! ```text
-//!  all nodes               refuse writes; hold the expiry clock
-//!  the leader of shard 1   follows the source, and writes to all shards
+//!  every node              rejects client writes and holds back its expiry clock
+//!  the leader of shard 1   replicates from the source and writes to all shards
 //! ```
 //!
 //! The offset in the source's stream is not shared between nodes, so a new leader starts with a

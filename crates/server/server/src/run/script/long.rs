@@ -1,8 +1,7 @@
 //! Runs a slow script on its own thread, keeping its effects in a private queue until it finishes.
 //!
 //! ```text
-//!  queue of the shard: all keys are locked ─▶ earlier writes are committed ───────────▶ one batch
-//!  private queue:                                      script: effect, effect, … ── end ──┘
+//!  lock the shard's keys ─▶ wait for earlier writes ─▶ run the script ─▶ commit as one batch
 //! ```
 //!
 //! Other clients can read committed data concurrently. Their writes to the shard wait, and are

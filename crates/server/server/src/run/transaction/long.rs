@@ -35,7 +35,8 @@ struct LongTransaction {
     transaction: Transaction,
     resolver: Resolver,
     watched: (WatchedKeys, WatchFlag),
-    /// The session borrowed from the connection, or `None` once it has been returned.
+    /// The session state that the connection has lent to this transaction, or `None` once it has
+    /// been given back.
     loan: Option<SharedSessionHandle>,
     server: Weak<Server>,
 }

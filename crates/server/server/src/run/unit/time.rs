@@ -38,7 +38,7 @@ pub(super) struct DedicatedThreadState {
     /// The thread's CPU time when the request started.
     before: Duration,
     used: Duration,
-    /// The monotonic time at which `used` was last measured.
+    /// The monotonic time at which the request's CPU usage (`used`) was last measured.
     read_at: Duration,
     is_busy: bool,
     has_killed_script: bool,

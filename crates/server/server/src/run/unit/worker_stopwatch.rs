@@ -25,10 +25,12 @@ thread_local! {
 
 /// The time for which one request has occupied its worker.
 pub(super) struct WorkerStopwatch {
-    /// The time that the request had used before `since`.
+    /// The worker time that the request had accumulated before the current measurement interval,
+    /// which starts at the timestamp in `since`.
     charged: Duration,
     since: Duration,
-    /// The thread's counters at about the time `since`. Without them, all elapsed time counts.
+    /// The thread's kernel counters near the start of the current measurement interval. If they are
+    /// unavailable, the request is charged for all elapsed time.
     baseline: Option<ThreadActivity>,
 }
 
@@ -83,7 +85,8 @@ mod tests {
     #[test]
     fn only_time_lost_to_preemption_is_discounted() {
         let millis = Duration::from_millis;
-        // Each case has cumulative samples of CPU time, preemptions and blocks, taken 20 ms apart.
+        // Each case lists samples taken 20 ms apart. A sample holds the thread's total CPU time in
+        // milliseconds, its number of preemptions, and the number of disk blocks that it has read.
         for (case, samples, expected) in [
             ("preempted", &[(1, 1, 0)][..], 1),
             ("preempted repeatedly", &[(3, 1, 0), (6, 2, 0)], 6),

@@ -4,9 +4,9 @@
 //! directory or a server and restored to either. The backup crate defines the format.
 //!
 //! ```text
-//!  a directory ─ store ───┐                       ┌─▶ aryavarth-server runs the commands ─▶ a new store
-//!                         ├─▶ commands ─▶ place ──┤
-//!  a server ──── server ──┘                       └─▶ REPLACEDATA ─▶ a running server or cluster
+//!  directory ─┐                                   ┌─▶ replay in aryavarth-server ─▶ new store
+//!             ├─▶ commands ─▶ backup location ────┤
+//!  server ────┘                                   └─▶ REPLACEDATA ─▶ running server or cluster
 //! ```
 
 mod list;

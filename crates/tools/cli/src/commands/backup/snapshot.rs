@@ -7,7 +7,7 @@
 //! ```text
 //!  node 1   HOLD ├──── writes wait ───┼──┤ RELEASE
 //!  node 2     HOLD ├──────────────────┼────┤ RELEASE
-//!                                snapshot time: all have answered, and none is released
+//!                                snapshot time: writes are paused on every node
 //! ```
 //!
 //! A node also resumes writes if the connection closes or a timeout expires, in which case its part

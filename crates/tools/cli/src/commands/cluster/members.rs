@@ -317,8 +317,8 @@ fn mode_of(link: &mut ServerConnection) -> Mode {
     }
 }
 
-/// Sends the `CLUSTER` subcommand `what` for a node, and returns the node's id. `how` is an
-/// optional trailing argument such as `FORCE`.
+/// Sends a `CLUSTER` subcommand that acts on a node, and returns the node's id. `what` is the name
+/// of the subcommand, and `how` is an optional trailing argument such as `FORCE`.
 fn send_node_command(
     link: &mut ServerConnection,
     what: &str,
@@ -359,8 +359,9 @@ fn describe_remaining_replicas(status: &ClusterStatus, id: u64) -> Option<String
     })
 }
 
-/// Polls the cluster status until `left` returns `None`, printing each new progress message that it
-/// returns.
+/// Polls the cluster status until an operation has finished. The `left` callback describes the
+/// remaining work, or returns `None` when there is none. The description is printed whenever it
+/// changes.
 fn wait(
     link: &mut ServerConnection,
     left: impl Fn(&ClusterStatus) -> Option<String>,

@@ -3,7 +3,7 @@
 //! ```text
 //!  this process ─┬─ node 1: serve --cluster --init   127.0.0.1:7001, peers at :17001, DIR/node-1
 //!                ├─ node 2: serve --cluster --join   127.0.0.1:7002, peers at :17002, DIR/node-2
-//!                └─ …                                what they log goes to DIR/node-N.log
+//!                └─ …                                node N logs to DIR/node-N.log
 //! ```
 //!
 //! If the directory was used by an earlier run, all nodes of that cluster are restarted.

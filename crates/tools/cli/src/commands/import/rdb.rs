@@ -156,7 +156,8 @@ struct Loader<'f, 'o> {
 }
 
 impl Loader<'_, '_> {
-    /// Loads the item `next`, and all that follow it.
+    /// Loads the remaining items of the RDB file. `next` is the first of them, which the caller has
+    /// already read.
     fn load(
         &mut self,
         mut next: Option<RdbItem>,

@@ -141,8 +141,8 @@ fn await_snapshot(target: &mut MigrationTarget) -> Result<Info> {
     }
 }
 
-/// Returns whether to give up on a target that reports `error` and has made no progress for
-/// `failing_for`.
+/// Returns whether the migration should be aborted because the target keeps reporting `error`.
+/// `failing_for` is the time since the target last made progress.
 fn should_give_up(error: Option<&str>, failing_for: Duration) -> bool {
     let timeout = |error: &str| match ErrorKind::from_error_text(error) {
         ErrorKind::TryAgain => ELECTION_GRACE_PERIOD,

@@ -4,9 +4,9 @@
 //!  list, set    ["a","b"]
 //!  zset         [["ann",1],["bob",2.5],["eve","inf"]]
 //!  hash         {"city":"pune","name":"john"}
-//!               [["name","john"],["token","81fe",1800000000000]]     if fields expire: when they do
+//!               [["name","john"],["token","81fe",1800000000000]]   with field expiry times
 //!  stream       {"entries":[["1-1",["temperature","21"]]],"last_id":"1-1",…}      see `stream.rs`
-//!  module type  {"state":"…","body":{"base64":"AAEA"}}               the body only if it has one
+//!  module type  {"state":"…","body":{"base64":"AAEA"}}               an empty "body" is omitted
 //!  any string   {"base64":"/w=="} if it is not UTF-8
 //! ```
 //!

@@ -18,8 +18,8 @@ struct Parts {
 pub fn to_json(value: &ModuleValue) -> Value {
     let mut json = json!({ "state": JsonBytes(value.header().state.to_vec()) });
     if !value.body().is_empty() {
-        // Always use base64 for the body. Zero bytes are valid UTF-8, but each would take six
-        // characters in JSON.
+        // Always encode the `body` field as base64, even if it is valid UTF-8. In a JSON string,
+        // each NUL byte would take six characters.
         json["body"]["base64"] = to_base64(value.body()).into();
     }
     json

@@ -1,7 +1,7 @@
 //! Removes all keys from one or more databases.
 //!
 //! ```text
-//!  lock all keys ─▶ scan ─▶ each queue: batches of removals, as few as possible ─▶ committed
+//!  lock all keys ─▶ scan ─▶ remove the keys in as few batches as possible ───────▶ committed
 //!                                                                 ─▶ sweep expired keys
 //! ```
 //!

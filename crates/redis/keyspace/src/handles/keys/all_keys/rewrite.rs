@@ -86,9 +86,9 @@ impl LeaderShards {
         self.terms.iter().all(|(shard, term)| earlier.terms.get(shard).is_none_or(|it| it == term))
     }
 
-    /// Calls `write` for each key, and commits the resulting operations in batches of at most
-    /// `most` bytes. Returns the first corruption error encountered, if any, because some keys may
-    /// have been missed in that case.
+    /// Calls `write` for each key, and commits the resulting operations in batches. `most` is the
+    /// maximum size of a batch in bytes. Returns the first corruption error encountered, if any,
+    /// because some keys may have been missed in that case.
     ///
     /// # Errors
     /// Fails if `write` or a batch fails, or if the leadership of a shard changes.

@@ -32,7 +32,7 @@ pub fn reply_with_slot_key_count(
     })
 }
 
-/// Replies with up to `most` keys from a hash slot.
+/// Replies with keys from a hash slot. `most` is the maximum number of keys to return.
 pub fn reply_with_slot_keys(
     cx: &mut Context<'_, '_>,
     slot: Slot,

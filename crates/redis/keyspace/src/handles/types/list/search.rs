@@ -24,7 +24,8 @@ pub struct ListSearch {
 }
 
 impl ListSearch {
-    /// Creates a search for the first `most` matches from the given end.
+    /// Creates a search that starts at the given end of the list. `most` is the maximum number of
+    /// matches.
     pub(super) fn first_matches(from: ListEnd, most: usize) -> ListSearch {
         ListSearch { from, skipped: 0, most, compared: usize::MAX }
     }
@@ -37,7 +38,8 @@ impl ListSearch {
         take: impl Fn(ItemRef<'_>) -> Result<T, CommandError>,
     ) -> Result<Vec<T>, CommandError> {
         let ranks = self.from.outermost_ranks(self.compared, list.len()?);
-        // Read a short range at once, because a second read would go far beyond its end.
+        // Fetch a short range in a single read. Each read is larger than the previous one, so a
+        // second read would fetch many items beyond the range.
         let expected = if ranks.len() <= 2 * FIRST_READ { ranks.len() } else { FIRST_READ };
         let mut matches = 0;
         let mut found = Vec::new();

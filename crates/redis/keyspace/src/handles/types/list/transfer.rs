@@ -98,7 +98,8 @@ impl ListTransfer {
         Ok(items)
     }
 
-    /// Moves `items`, which are in the order in which they are pushed, within a single list.
+    /// Moves `items` when the source and the target are the same list. The items must be given in
+    /// push order.
     fn rotate(
         self,
         cx: &mut Context<'_, '_>,
@@ -107,8 +108,8 @@ impl ListTransfer {
         items: &mut [ListItem],
     ) -> CommandResult {
         let ListTransfer { from, to, order, .. } = self;
-        // The description may have one command per item and exceed the memory budget, so it is
-        // built before anything is written.
+        // Build the replication commands before writing anything. There may be one per item, so
+        // building them can exceed the memory budget and fail.
         let change = ChangeCommands::partial_update(cx, key, |it| {
             let values: Vec<&[u8]> = items.iter().map(AsRef::as_ref).collect();
             it.rotate((from, to), &values);

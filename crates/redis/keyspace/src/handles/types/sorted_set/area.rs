@@ -36,12 +36,14 @@ impl<'k> GeoSet<'k> {
         Ok(map.exists().then(|| GeoSet { map, centers: found.into_iter().collect() }))
     }
 
-    /// Returns those candidates for the center of the search that are members of the set.
+    /// Returns the members that were named as possible search centers when the set was opened.
+    /// Names that are not in the set are omitted.
     pub fn center_candidates(&self) -> &SortedSet {
         &self.centers
     }
 
-    /// Returns the members within `area`, stopping once `enough` of them have been found.
+    /// Returns the members within `area`. `enough` is the number of matches after which the search
+    /// stops.
     pub fn members_in_area(
         &self,
         cx: &mut Context<'_, '_>,

@@ -28,8 +28,9 @@ pub struct ConsumerGroupHandle<'h, 'c, 's> {
 }
 
 impl ConsumerGroupHandle<'_, '_, '_> {
-    /// Creates the group. `last_id` maps the stream's last ID to the ID after which the group
-    /// starts reading. `entries_read` is the number of entries up to that ID, or `None` if unknown.
+    /// Creates the group. The `last_id` callback receives the stream's last ID, and returns the ID
+    /// after which the group starts reading. `entries_read` is the number of entries up to that ID,
+    /// or `None` if unknown.
     pub fn create(
         &mut self,
         last_id: impl FnOnce(StreamId) -> Result<StreamId, CommandError>,

@@ -315,8 +315,7 @@ impl StreamEditor {
         cx.collections().store_allowing_empty(key, &self.value, self.expires_at, event.as_slice())
     }
 
-    /// Returns how much space [`save`](StreamEditor::save) will need in the write batch. The result
-    /// is the length of a single value that would take up the same space.
+    /// Estimates how many bytes [`save`](StreamEditor::save) will add to the write batch.
     pub fn pending_write_bytes(&self) -> usize {
         match &self.large {
             Some(large) => {

@@ -193,8 +193,8 @@ fn track_message(
     Ok(())
 }
 
-/// Loads up to `most` messages of idempotent producers from the start of a key range. Any that
-/// belong to an earlier epoch are removed when the stream is saved.
+/// Loads the deduplication records of idempotent producers from the start of a key range. `most`
+/// limits their number. Records from an earlier epoch are removed when the stream is saved.
 fn load_sent(
     stream: &mut StreamEditor,
     cx: &mut Context<'_, '_>,

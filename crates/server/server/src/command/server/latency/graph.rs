@@ -2,12 +2,12 @@
 //! right.
 //!
 //! ```text
-//!     #        each column a delay; its top stands for a height that is not a whole line
-//!    _#_       `_` a quarter, `o` a half, `#` a whole
+//!     #        Each column is one sample. Its top character shows how much of that
+//!    _#_       line the bar fills: `_` one third, `o` two thirds, `#` all of it.
 //!    ###
 //!
-//!    123       how long ago, downwards: 1 2 3, and the unit below
-//!    ssm
+//!    521       The age of each sample is written vertically: 5m, 2s and 1s.
+//!    mss
 //! ```
 
 use aryavarth_connections::stats::latency::LatencyHistory;

@@ -6,8 +6,8 @@
 //! own offset.
 //!
 //! ```text
-//!  data::changes ─ notes ─▶ batch ─ committed ─▶ translate ─▶ backlog ─▶ a thread for each replica
-//!                                                  └ a record without a note: its whole value
+//!  batch with notes ─▶ commit ─▶ translate ─▶ backlog ─▶ one sender thread per replica
+//!                                   └ a write that has no note is sent as the key's full value
 //! ```
 //!
 //! The feed is disabled until the first replica asks for it. With `changes-keep`, the feed is

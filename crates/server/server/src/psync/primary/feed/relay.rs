@@ -3,10 +3,12 @@
 //! accepts the previous ID.
 //!
 //! ```text
-//!  offsets    1 ──────────────── 900 ───────────── 1400
-//!  ids        of the source       │  own
-//!  backlog          bytes of the source │ own changes      a sibling resumes with the old id up to 900
-//!                                 promotion
+//!                                      promotion
+//!  offset           1 ─────────────────── 900 ──────────────────── 1400
+//!  replication ID   the source's ID        │  a new ID
+//!  backlog          the source's stream    │  this server's writes
+//!
+//!  Another replica of the source can resume with the source's ID from an offset up to 900.
 //! ```
 //!
 //! If `replica-format` is `redis-6` or `redis-7`, the feed's bytes differ from the source's, so it
@@ -128,9 +130,9 @@ impl ReplicationFeed {
         }
     }
 
-    /// Returns this primary's replication position, using either the current or the previous
-    /// replication ID, whichever other servers are more likely to know. Must not be called while a
-    /// write is in flight.
+    /// Returns this primary's replication position. It uses the previous replication ID if no
+    /// replica has learned the current one and no data has changed since the ID changed. Must not
+    /// be called while a write is in flight.
     pub fn position(&self) -> Option<ReplicationPosition> {
         let history = self.history.lock();
         let previous = history.previous.as_ref().map(|previous| &previous.end);
@@ -142,7 +144,9 @@ impl ReplicationFeed {
 }
 
 impl History {
-    /// Returns whether this history is identical to the one named by `id` up to `offset`.
+    /// Returns whether a replica with the given replication ID and offset shares this feed's
+    /// history. The ID must be either the current one or, up to the offset at which it changed, the
+    /// previous one.
     pub(super) fn shares_history_with(&self, id: &[u8], offset: u64) -> bool {
         let is_of_previous = |PreviousHistory { end, resumption }: &PreviousHistory| {
             *resumption == ResumeMode::FromBacklog
