@@ -8,7 +8,7 @@ use crate::integer::{IntegerText, write_i64};
 /// use aryavarth_resp::cmd;
 ///
 /// let set = cmd("SET").arg("name").arg("john").arg("PX").number_arg(1000);
-/// assert!(set.packed().starts_with(b"*5\r\n$3\r\nSET\r\n$4\r\nname\r\n"));
+/// assert!(set.to_resp_bytes().starts_with(b"*5\r\n$3\r\nSET\r\n$4\r\nname\r\n"));
 /// ```
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Command {
