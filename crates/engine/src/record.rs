@@ -7,7 +7,7 @@
 //!  | u32    | u32      | u64            | length   | length |  u16  |  u8  |  u8   | space  |
 //!  |        |          |                |  u32     | -1 u16 |       |      |       | u16    |
 //!  +--------+----------+----------------+----------+--------+-------+------+-------+--------+
-//!  | expiry u64, milliseconds of the wall clock (only with flag EXPIRES)                    |
+//!  | expiry u64, milliseconds of the expiry clock (only with flag EXPIRES)                  |
 //!  +-----------------+------------------+---------------------------------------------------+
 //!  | key             | value            | zeros up to a multiple of 8                       |
 //!  +-----------------+------------------+---------------------------------------------------+

@@ -67,16 +67,27 @@ fn replay(name: &str, target: fn(&[u8]) -> usize) {
 }
 
 macro_rules! replayed {
-    ($($target:ident)*) => {
+    ($($target:ident: $function:ident,)*) => {
         mod seeds {
             $(
                 #[test]
                 fn $target() {
-                    super::replay(stringify!($target), super::fuzzing::$target);
+                    super::replay(stringify!($target), super::fuzzing::$function);
                 }
             )*
         }
     };
 }
 
-replayed!(fuzz_aof fuzz_backup fuzz_json fuzz_lua fuzz_rdb_file fuzz_redis_conf fuzz_replication fuzz_search fuzz_sentinel_port fuzz_tunnel);
+replayed! {
+    aof: fuzz_aof,
+    backup: fuzz_backup,
+    json: fuzz_json,
+    lua: fuzz_lua,
+    rdb: fuzz_rdb_file,
+    redis_conf: fuzz_redis_conf,
+    replication: fuzz_replication,
+    search: fuzz_search,
+    sentinel: fuzz_sentinel_port,
+    tunnel: fuzz_tunnel,
+}
