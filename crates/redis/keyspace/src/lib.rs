@@ -41,7 +41,7 @@ mod shutdown;
 pub mod sweep;
 #[cfg(any(test, feature = "simulation"))]
 pub mod testing;
-mod trim_reserve;
+pub mod trim_reserve;
 pub mod write_lock;
 
 pub use self::caller::{CallerState, ClientFlags, LookupCounters, RequestOrigin};

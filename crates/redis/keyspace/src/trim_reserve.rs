@@ -51,11 +51,11 @@ pub(crate) struct TrimReserve {
     estimate: Mutex<Option<(u64, Sequence)>>,
 }
 
-/// Updates the reserve if the number of element records has changed noticeably. Writers call this
-/// because a small volume can fill up between two periodic [updates](update). It does nothing if
-/// the samples might have to be read from disk.
+/// Updates the reserve if the number of element records has changed noticeably. Commands and
+/// followers call this as they write, because a small volume can fill up between two periodic
+/// updates. It does nothing if the samples might have to be read from disk.
 #[inline]
-pub(crate) fn update_if_outdated(data: &Data) {
+pub fn update_if_outdated(data: &Data) {
     let known = data.trim_reserve.records.load(Ordering::Relaxed);
     let change = data.databases.elements_keyspace().len().abs_diff(known);
     if change > (known / CHANGE_DIVISOR).max(NEGLIGIBLE_RECORDS)

@@ -41,7 +41,9 @@ impl DiskReserve {
         let _ = self.open(&mut state, super::Missing::Leave);
         let before = self.bulk_removal_bytes();
         state.shares.bulk_removal = before;
-        let unused = state.shares.room(SpaceClaim::Growth, state.held() + self.free());
+        let free = state.shares.room(SpaceClaim::Growth, state.held() + self.free());
+        // Leave room for the replicated writes that have been accepted but not yet appended.
+        let unused = free.saturating_sub(state.shares.margin);
         let wanted = bytes.saturating_sub(state.shares.removes).min(before + unused);
         let after = wanted - wanted % super::BLOCK;
         self.bulk_removal.store(after, Ordering::Relaxed);

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use aryavarth_keyspace::trim_reserve;
 use aryavarth_node::{
     BoxedFuture, ClusterPolicy, ExpiringCertificate, Host, NodeError, SearchReadiness,
 };
@@ -109,6 +110,9 @@ impl Host for ServerHost {
     fn note_sync(&self, took: Duration, outcome: &aryavarth::Result<()>) {
         if let Some(server) = self.0.upgrade() {
             server.log.metrics.record_sync(took, outcome);
+            // A follower runs no commands, so its syncs are the sign that its data is changing. If
+            // its reserve lagged behind the leader's, it would report too much free space.
+            trim_reserve::update_if_outdated(&server.data);
         }
     }
 }

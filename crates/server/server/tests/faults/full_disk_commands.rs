@@ -68,13 +68,13 @@ impl Client {
             eventually("the disk has space", &mut stores_next);
         }
         let mut refusals = 0;
-        while refusals < 5 {
-            if stores_next() {
-                refusals = 0;
-            } else {
-                refusals += 1;
+        while refusals < 6 {
+            // Pause before an attempt rather than after it, so that the disk is known to be full
+            // when this function returns.
+            if refusals > 0 {
                 std::thread::sleep(Duration::from_millis(150));
             }
+            refusals = if stores_next() { 0 } else { refusals + 1 };
         }
     }
 
