@@ -35,7 +35,8 @@ pub enum ReclaimOutcome {
 
 impl Compactor {
     /// Runs `write`. If it fails because the disk is full, compacts the log and retries, provided
-    /// that `claim` may use reserved space or the store is in space-saving mode.
+    /// that `claim` may use reserved space, much of the log is garbage, or the store is in
+    /// space-saving mode.
     ///
     /// # Errors
     /// Propagates errors from `write`.
@@ -48,7 +49,11 @@ impl Compactor {
             Err(Error::DiskFull { .. }) if claim() > SpaceClaim::Growth => {
                 self.compact_and_write(write)
             }
-            Err(Error::DiskFull { .. }) if self.saves_space() => self.compact_and_grow(write),
+            Err(Error::DiskFull { .. })
+                if self.saves_space() || self.segments.reserve.has_much_garbage() =>
+            {
+                self.compact_and_grow(write)
+            }
             written => written,
         }
     }

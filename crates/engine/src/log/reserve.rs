@@ -65,6 +65,9 @@ const MAX_FOR_UPDATES: u64 = 64 << 20;
 pub const TOMBSTONE_TOLERANCE_DIVISOR: u64 = 256;
 /// Maximum free space at which the disk counts as nearly full, in bytes.
 const MAX_MARGIN: u64 = 1 << 30;
+/// The amount of garbage above which all writes wait for compaction on a full disk, as a multiple of
+/// [`ReserveQuotas::margin`]. This is a quarter of the log, but between 128 KiB and 8 GiB.
+const MUCH_GARBAGE_IN_MARGINS: u64 = 8;
 /// Maximum size of the reserve file in bytes.
 const CAPACITY: u64 = 1 << 30;
 /// How long a [request for disk space](DiskReserve::request_space) stays in effect. Without a
@@ -86,7 +89,8 @@ pub enum DiskFullness {
     Full,
     /// Live data has used up the space reserved for updates, so only removals are accepted.
     Exhausted,
-    /// Garbage has taken so much of the reserve that writers should wait for compaction.
+    /// Garbage has taken so much of the reserve, or of a full disk, that writers should wait for
+    /// compaction.
     Backlogged,
 }
 
@@ -562,7 +566,20 @@ impl DiskReserve {
             return DiskFullness::Ample;
         }
         let fullness = self.refresh_fullness();
-        if self.last_check().unmet_request.is_some() { DiskFullness::Backlogged } else { fullness }
+        let is_full_of_garbage = fullness >= DiskFullness::Tight && self.has_much_garbage();
+        if is_full_of_garbage || self.last_check().unmet_request.is_some() {
+            DiskFullness::Backlogged
+        } else {
+            fullness
+        }
+    }
+
+    /// Returns whether the last check found so much garbage that a write which adds data should
+    /// wait for compaction instead of being rejected.
+    pub fn has_much_garbage(&self) -> bool {
+        self.last_check().room.is_some_and(|AvailableSpace { shares, .. }| {
+            shares.best_case().garbage > MUCH_GARBAGE_IN_MARGINS * shares.margin
+        })
     }
 
     /// Returns the disk space available for writes. While space is ample, this reuses the last

@@ -8,8 +8,8 @@
 //!   `LPOP`, and many small removals could together exceed the reserve.
 //! - A replicated log keeps only a few bytes in flight, because replicas report the state of their
 //!   disks only after appending an entry.
-//! - No command is accepted while garbage occupies the reserve. This lets the batches in flight
-//!   complete, so that compaction can rewrite their segments.
+//! - No command is accepted while garbage occupies the reserve or much of the log. This lets the
+//!   batches in flight complete, so that compaction can rewrite their segments.
 //! - A replicated log may *defer* a batch that fits only after compaction. The queue keeps that
 //!   batch as if it were in flight, and accepts no commands until the log has taken it. No thread
 //!   blocks and the queue stays unlocked, so reads continue.

@@ -525,6 +525,29 @@ fn with_replicated_server(megabytes: u32, test: impl Fn(&mut Client, &mut TestCl
     drop(disks);
 }
 
+/// Writes 12 MB in values of `length` bytes, of which only 1 MB is live at any time.
+fn overwrite_keys(client: &mut Client, length: usize) {
+    let value = "x".repeat(length);
+    for number in 0..12_000_000 / length {
+        client.run(&format!("SET {} {value}", number % (1_000_000 / length)));
+    }
+}
+
+#[test]
+fn garbage_makes_a_single_server_reject_no_write() {
+    for (durability, length) in [(Durability::Os, 10_000), (Durability::Always, 200_000)] {
+        on_single_server(durability, 4, |client| overwrite_keys(client, length));
+    }
+}
+
+#[test]
+#[ignore = "needs root"]
+fn garbage_makes_a_replicated_server_reject_no_write() {
+    for length in [10_000, 200_000] {
+        on_replicated_server(4, |client| overwrite_keys(client, length));
+    }
+}
+
 #[test]
 fn every_command_without_denyoom_works_on_a_single_server() {
     on_single_server(Durability::Os, 6, try_all_commands);
