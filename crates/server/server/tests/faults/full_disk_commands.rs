@@ -341,7 +341,7 @@ struct PartialTrim {
 
 /// The trims that need the most disk space. The ordinary disk reserve can hold neither tombstones
 /// for the removed elements nor a copy of the remaining ones.
-const PARTIAL_TRIMS: [PartialTrim; 5] = [
+const PARTIAL_TRIMS: [PartialTrim; 6] = [
     PartialTrim {
         add: ("XADD key *", "{n} {v}"),
         padding: 300,
@@ -376,6 +376,13 @@ const PARTIAL_TRIMS: [PartialTrim; 5] = [
         per_command: 2,
         trim: "ZREMRANGEBYRANK key {kept} -1",
         removed_percent: 75,
+    },
+    PartialTrim {
+        add: ("ZADD key", "{n} {n}{v}"),
+        padding: 2000,
+        per_command: 1,
+        trim: "ZREMRANGEBYRANK key {kept} -1",
+        removed_percent: 60,
     },
 ];
 

@@ -30,7 +30,7 @@ use crate::error::CommandError;
 use crate::handles::collections::MALFORMED;
 use crate::handles::elements::{CollectionRoot, Elements};
 use crate::handles::storage::element_writes::{ElementWrites, WriteKind};
-use crate::handles::storage::remainder::{self, MIN_REMOVALS_FOR_REWRITE};
+use crate::handles::storage::remainder;
 use crate::handles::write::{DEL, Event};
 
 /// The storage key of a named element, which needs no allocation for names of ordinary length.
@@ -294,7 +294,7 @@ impl PendingChanges {
             has_permanent_element |= row.current.is_some_and(|value| value.deadline.is_none());
             self.add_writes::<C>(suffix, row, &mut writes);
         }
-        if growth < 0 && writes.len() >= MIN_REMOVALS_FOR_REWRITE {
+        if growth < 0 && remainder::is_bulk_removal(writes.len(), || writes.mean_element_size()) {
             let removed = growth.unsigned_abs();
             let kept = (blocks.elements::<C>(cx).stored_len()? as usize).saturating_sub(removed);
             if kept == 0 {

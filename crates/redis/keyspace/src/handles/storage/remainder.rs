@@ -14,7 +14,7 @@ use aryavarth_types::blocks;
 use crate::Data;
 
 /// Minimum number of removed elements for which rewriting the rest of the collection is considered
-/// as an alternative to tombstones.
+/// as an alternative to tombstones. Fewer elements suffice if their names are long.
 pub(in crate::handles) const MIN_REMOVALS_FOR_REWRITE: usize = 1000;
 /// Approximate size of an element's tombstone in bytes, which is also the overhead of any element
 /// record.
@@ -42,6 +42,14 @@ pub(in crate::handles) fn is_disk_space_low(data: &Data) -> bool {
     data.store.disk_space_stats().is_ok_and(|space| space.free / 2 < data.store.live_bytes())
 }
 
+/// Returns whether `removed` elements are so many, or have such long names, that their tombstones
+/// might not fit on a full disk. `size` computes the size of a typical element.
+#[inline]
+pub(in crate::handles) fn is_bulk_removal(removed: usize, size: impl Fn() -> ElementSize) -> bool {
+    removed >= MIN_REMOVALS_FOR_REWRITE
+        || (removed > 1 && removed * size().name >= MIN_REMOVALS_FOR_REWRITE * TOMBSTONE_BYTES)
+}
+
 /// Returns whether to rewrite the remaining elements as a new collection instead of writing
 /// tombstones. `kept` and `removed` are element counts, and `size` computes the size of a typical
 /// element.
@@ -50,9 +58,9 @@ pub(in crate::handles) fn should_rewrite(
     data: &Data,
     kept: usize,
     removed: usize,
-    size: impl FnOnce() -> ElementSize,
+    size: impl Fn() -> ElementSize,
 ) -> bool {
-    removed >= MIN_REMOVALS_FOR_REWRITE
+    is_bulk_removal(removed, &size)
         && is_disk_space_low(data)
         && is_rewrite_cheaper_than_delete(kept, removed, size())
 }
