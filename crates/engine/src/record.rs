@@ -308,12 +308,13 @@ fn u16_at(bytes: &[u8], at: usize) -> u16 {
 /// Reads a little-endian `u32` at `offset`.
 #[inline]
 pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
-    u32::from_le_bytes([bytes[offset], bytes[offset + 1], bytes[offset + 2], bytes[offset + 3]])
+    u32::from_le_bytes(bytes[offset..offset + 4].try_into().expect("the slice has four bytes"))
 }
 
 /// Reads a little-endian `u64` at `offset`.
+#[inline]
 pub(crate) fn u64_at(bytes: &[u8], offset: usize) -> u64 {
-    u64::from(u32_at(bytes, offset)) | u64::from(u32_at(bytes, offset + 4)) << 32
+    u64::from_le_bytes(bytes[offset..offset + 8].try_into().expect("the slice has eight bytes"))
 }
 
 impl Header {
