@@ -9,7 +9,7 @@
 use aryavarth::{KeyspaceNumber, Operation, WriteBatch};
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Maximum number of unindexed operations that a lookup scans linearly.
+/// Maximum number of operations in a batch that is scanned linearly instead of being indexed.
 const FEW: usize = 4;
 /// Maximum number of hash slots retained for the next batch.
 const SLOTS_KEPT: usize = 1 << 13;
@@ -31,10 +31,12 @@ impl Overlay {
     /// one.
     pub fn clear(&mut self) {
         if self.indexed > 0 {
+            // Shrink the table, so that one large batch does not slow down every later reset.
+            self.slots.truncate(table_length(self.indexed));
             self.slots.fill(0);
         }
         self.indexed = 0;
-        if self.slots.len() > SLOTS_KEPT {
+        if self.slots.capacity() > SLOTS_KEPT {
             self.slots = Vec::new();
         }
     }
@@ -46,25 +48,17 @@ impl Overlay {
         keyspace: KeyspaceNumber,
         key: &[u8],
     ) -> Option<usize> {
-        if batch.len() - self.indexed > FEW {
-            self.index(batch);
+        if batch.len() <= FEW {
+            return (0..batch.len()).rfind(|number| is_on(batch, *number, keyspace, key));
         }
-        let newest = (self.indexed..batch.len()).rev();
-        let found = newest.into_iter().find(|number| is_on(batch, *number, keyspace, key));
-        found.or_else(|| {
-            if self.indexed == 0 {
-                return None;
-            }
-            let slot = self.slot(batch, keyspace, key);
-            (self.slots[slot] as usize).checked_sub(1)
-        })
+        self.index(batch);
+        (self.slots[self.slot(batch, keyspace, key)] as usize).checked_sub(1)
     }
 
     fn index(&mut self, batch: &WriteBatch) {
         if batch.len() * 2 > self.slots.len() {
-            let slots = (batch.len() * 4).next_power_of_two().max(64);
             self.slots.clear();
-            self.slots.resize(slots, 0);
+            self.slots.resize(table_length(batch.len()), 0);
             self.indexed = 0;
         }
         for number in self.indexed..batch.len() {
@@ -91,6 +85,11 @@ impl Overlay {
     }
 }
 
+/// Returns the number of slots to use for a batch with this many operations.
+fn table_length(operations: usize) -> usize {
+    (operations * 4).next_power_of_two().max(64)
+}
+
 /// Returns whether the operation at index `number` targets `key` in `keyspace`.
 #[inline]
 fn is_on(batch: &WriteBatch, number: usize, keyspace: KeyspaceNumber, key: &[u8]) -> bool {
@@ -105,6 +104,20 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn the_table_follows_the_size_of_the_batches() {
+        let mut overlay = Overlay::default();
+        for (operations, slots) in [(200_u8, 1024), (10, 64), (100, 512)] {
+            let mut batch = WriteBatch::new();
+            for key in 0..operations {
+                batch.in_keyspace(KeyspaceNumber::DEFAULT).set([key], "x");
+            }
+            assert_eq!(overlay.find(&batch, KeyspaceNumber::DEFAULT, &[7]), Some(7));
+            overlay.clear();
+            assert_eq!(overlay.slots, vec![0; slots]);
+        }
+    }
 
     proptest! {
         #[test]
