@@ -352,11 +352,23 @@ impl<'p> QueueGuard<'p> {
         queue_id: QueueId,
         lock: impl FnOnce(&'p WriteQueue) -> MutexGuard<'p, QueueState>,
     ) -> &mut QueueState {
-        if self.locked.as_ref().is_some_and(|state| state.queue_id() != queue_id) {
-            // Release the current queue before waiting for the other, to avoid a deadlock.
-            self.locked = None;
+        if self.locked.as_ref().is_none_or(|state| state.queue_id() != queue_id) {
+            return self.switch_to(queue_id, lock);
         }
-        self.locked.get_or_insert_with(|| lock(self.write_queues.get(queue_id)))
+        self.locked.as_deref_mut().expect("the queue is locked")
+    }
+
+    /// Locks a queue that this guard does not hold. This is kept out of line, because a command
+    /// asks for its queue many times and almost always holds it already.
+    #[cold]
+    fn switch_to(
+        &mut self,
+        queue_id: QueueId,
+        lock: impl FnOnce(&'p WriteQueue) -> MutexGuard<'p, QueueState>,
+    ) -> &mut QueueState {
+        // Release the current queue before waiting for the other, to avoid a deadlock.
+        self.locked = None;
+        self.locked.insert(lock(self.write_queues.get(queue_id)))
     }
 
     /// Returns the currently locked queue, if any.
