@@ -44,7 +44,7 @@ pub use self::list::ElementList;
 /// collection number.
 const ID_LENGTH: usize = 4 + 8;
 /// Length in bytes of the fixed prefix of an element key: the collection ID and the part byte.
-const PREFIX_LENGTH: usize = ID_LENGTH + 1;
+pub(crate) const PREFIX_LENGTH: usize = ID_LENGTH + 1;
 /// Length in bytes of the name hash that starts the key suffix of a named element.
 const HASH_LENGTH: usize = 8;
 /// Maximum length of a field or member name in bytes. It leaves room in the key for the prefix and
@@ -176,7 +176,7 @@ impl CollectionId {
 
     /// Returns the key prefix shared by all elements in `part`.
     #[inline]
-    fn prefix(self, part: CollectionPart) -> [u8; PREFIX_LENGTH] {
+    pub(crate) fn prefix(self, part: CollectionPart) -> [u8; PREFIX_LENGTH] {
         let mut prefix = [part as u8; PREFIX_LENGTH];
         prefix[..4].copy_from_slice(&[b'{', self.slot_tag[0], self.slot_tag[1], b'}']);
         prefix[4..ID_LENGTH].copy_from_slice(&self.number.to_be_bytes());

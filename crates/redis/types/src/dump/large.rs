@@ -12,7 +12,9 @@ use crate::elements::{
     CollectionId, CollectionPart, CompactEncodingState, Element, PrimaryPartRange, root,
 };
 use crate::rdb::{self, Object};
-use crate::stream::{Block, ElementKey, Stream, StreamId, TrackedMessage, decode_block_piece};
+use crate::stream::{
+    Block, ElementKey, Stream, StreamId, TrackedMessage, decode_block_piece, piece_key,
+};
 use crate::types::{self, Collection, RedisConvertible, ValueType};
 use crate::validity;
 
@@ -191,7 +193,7 @@ impl<'r> LargeValueReader<'r> {
             CollectionPart::Stream,
             &ElementKey::Block(StreamId::MAX).exclusive_end_suffix(),
         );
-        ElementKey::Block(StreamId::MIN).full_key(self.id)..end
+        piece_key(self.id, StreamId::MIN).to_vec()..end
     }
 
     fn object(&self, elements: Vec<Element>) -> Option<Object> {

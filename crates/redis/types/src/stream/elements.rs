@@ -43,6 +43,7 @@ use super::{
 };
 use crate::elements::{
     CollectionId, CollectionPart, ElementSink, ElementSplitStatus, MAX_ELEMENT_NAME_LENGTH,
+    PREFIX_LENGTH,
 };
 use crate::listpack;
 use crate::packing::{read_varint, write_varint, zigzag_decode, zigzag_encode};
@@ -78,6 +79,24 @@ pub const PIECE_KEYS: (&[u8], &[u8]) = (&[BLOCK], &[GROUP]);
 /// The half-open range of key suffixes that contains all
 /// [tombstones of pending lists](ElementKey::Removed).
 pub const REMOVED_LIST_KEYS: (&[u8], &[u8]) = (&[REMOVED], &[REMOVED + 1]);
+
+/// Length in bytes of a [`piece_key`].
+const PIECE_KEY_LENGTH: usize = PREFIX_LENGTH + 1 + StreamId::LENGTH;
+
+/// Returns the full key of a stream's [metadata](ElementKey::State).
+pub fn state_key(collection: CollectionId) -> [u8; PREFIX_LENGTH + 1] {
+    let mut key = [STATE; PREFIX_LENGTH + 1];
+    key[..PREFIX_LENGTH].copy_from_slice(&collection.prefix(CollectionPart::Stream));
+    key
+}
+
+/// Returns the full key of the [block piece](ElementKey::Block) that starts at `first_id`.
+pub fn piece_key(collection: CollectionId, first_id: StreamId) -> [u8; PIECE_KEY_LENGTH] {
+    let mut key = [BLOCK; PIECE_KEY_LENGTH];
+    key[..PREFIX_LENGTH].copy_from_slice(&collection.prefix(CollectionPart::Stream));
+    key[PREFIX_LENGTH + 1..].copy_from_slice(&sortable_id_bytes(first_id));
+    key
+}
 
 /// Identifies a consumer group's pending entries list within a large stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -174,19 +193,6 @@ impl<'k> ElementKey<'k> {
             }
             ElementKey::Removed(list) => list.suffix(REMOVED, [&[]; 4]),
             ElementKey::Sent(by, sent) => sent.key_suffix(by),
-        }
-    }
-
-    /// Returns the element's full key within `collection`.
-    pub fn full_key(self, collection: CollectionId) -> Vec<u8> {
-        match self {
-            ElementKey::State => collection.element_key(CollectionPart::Stream, &[STATE]),
-            ElementKey::Block(first_id) => {
-                let mut suffix = [BLOCK; 1 + StreamId::LENGTH];
-                suffix[1..].copy_from_slice(&sortable_id_bytes(first_id));
-                collection.element_key(CollectionPart::Stream, &suffix)
-            }
-            other => collection.element_key(CollectionPart::Stream, &other.key_suffix()),
         }
     }
 

@@ -45,7 +45,7 @@ pub use self::deletion::{DeletionPolicy, PerEntryTrimmer};
 pub use self::elements::{
     ElementKey, GROUP_KEYS, LoadedElement, MAX_GROUP_NAME_LENGTH, MAX_INDEXED_GROUP_NAME_LENGTH,
     PIECE_KEYS, PendingElement, PendingList, REMOVED_LIST_KEYS, decode_block_piece, is_packable,
-    is_valid_element,
+    is_valid_element, piece_key, state_key,
 };
 pub use self::group::{Consumer, Group, Groups, PendingEntry};
 pub use self::id::{IdError, StreamId};

@@ -8,7 +8,8 @@
 use aryavarth_settings::KeyEvents;
 use aryavarth_types::elements::{CollectionId, CollectionPart, suffix};
 use aryavarth_types::stream::{
-    Block, BlockSizeLimits, DeletionPolicy, ElementKey, RequestedId, Stream, StreamId, TrimOptions,
+    Block, BlockSizeLimits, DeletionPolicy, RequestedId, Stream, StreamId, TrimOptions, piece_key,
+    state_key,
 };
 use aryavarth_write_path::planted;
 
@@ -64,7 +65,7 @@ pub(super) fn last_chunk_for_append(
     }
     let copy =
         |value: &[u8]| Some(Block::from_element(first_id, value)?.copy_with_spare_capacity());
-    let last = elements.read(&ElementKey::Block(first_id).full_key(collection), copy)?;
+    let last = elements.read(&piece_key(collection, first_id), copy)?;
     cx.check_memory_budget().map(|()| last.flatten())
 }
 
@@ -88,7 +89,7 @@ pub(super) fn append(
     let piece = stream.into_last_piece().ok_or(MALFORMED)?;
     let first_id = piece.first_id;
     let value = piece.into_element();
-    let piece_key = ElementKey::Block(first_id).full_key(collection);
+    let piece_key = piece_key(collection, first_id);
     ChangeCommands::partial_update(cx, key, |it| it.add_entry(id, entry.fields)).record_writes(
         cx,
         |cx| {
@@ -98,7 +99,7 @@ pub(super) fn append(
             let mut elements = Elements::open_stream(cx, collection);
             // Write the element that holds the new entry last, so that the next append can
             // overwrite that element in the open batch.
-            elements.replace(CollectionPart::Stream, &ElementKey::State.key_suffix(), &state)?;
+            elements.replace(CollectionPart::Stream, suffix(&state_key(collection)), &state)?;
             if first_id == stored_id {
                 elements.replace(CollectionPart::Stream, suffix(&piece_key), &value)?;
             } else {

@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use aryavarth::UnixMillis;
 use aryavarth_settings::KeyEvents;
 use aryavarth_types::elements::{CollectionId, CollectionPart, Element, suffix};
-use aryavarth_types::stream::{Block, DeletionPolicy, ElementKey, Groups, LoadedElement, Stream};
+use aryavarth_types::stream::{
+    Block, DeletionPolicy, ElementKey, Groups, LoadedElement, Stream, state_key,
+};
 use aryavarth_types::types::StoredCollection;
 
 use super::stored_pieces::{cache_last_chunk_id, cached_last_chunk_id};
@@ -118,7 +120,7 @@ pub(super) fn read_stream_metadata(
     cx: &mut Context<'_, '_>,
     id: CollectionId,
 ) -> Result<Stream<'static>, CommandError> {
-    let key = ElementKey::State.full_key(id);
+    let key = state_key(id);
     Elements::open_stream(cx, id).read(&key, Stream::from_encoded_state)?.flatten().ok_or(MALFORMED)
 }
 
