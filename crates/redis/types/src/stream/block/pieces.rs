@@ -119,7 +119,9 @@ impl<'a> Block<'a> {
         let mut items = Items::from_listpack(&self.items);
         items.skip_items(2);
         let names = items.position();
-        let entries = self.entries().rest.position();
+        let count = items.next_count();
+        items.skip_items(count + 1);
+        let entries = items.position();
         let section = |range| self.items.get(range).unwrap_or_default();
         (section(names..entries), section(entries..self.items.len() - 1))
     }
@@ -140,15 +142,13 @@ impl<'a> Block<'a> {
 
     /// Creates an empty piece that continues the block after this one.
     pub(in crate::stream) fn next_piece(&self, first_id: StreamId) -> Block<'static> {
-        let bytes = self.origin.bytes + self.encoded_entries_length();
-        self.empty_piece(
-            first_id,
-            PiecePosition { entries: self.entries_so_far(), bytes, ..self.origin },
-        )
+        let (names, entries) = self.sections();
+        let bytes = self.origin.bytes + entries.len();
+        let origin = PiecePosition { entries: self.entries_so_far(), bytes, ..self.origin };
+        Block::empty_piece(first_id, origin, names)
     }
 
-    fn empty_piece(&self, first_id: StreamId, origin: PiecePosition) -> Block<'static> {
-        let (names, _) = self.sections();
+    fn empty_piece(first_id: StreamId, origin: PiecePosition, names: &[u8]) -> Block<'static> {
         let mut items = Vec::with_capacity(names.len() + PIECE + LONGEST_ORIGIN);
         items.extend_from_slice(listpack::EMPTY);
         listpack::append(&mut items, [ListpackItem::Integer(0); 2]);
@@ -188,7 +188,7 @@ impl<'a> Block<'a> {
         // `XSETID` allows the IDs after the last live entry to be reused, so two pieces could end
         // up with the same key.
         let last_live = self.live_entries().last().map(|entry| entry.id);
-        let mut piece = self.empty_piece(self.first_id, self.origin);
+        let mut piece = Block::empty_piece(self.first_id, self.origin, names);
         let mut entries = self.entries();
         let mut key = None;
         let mut length = 0;
