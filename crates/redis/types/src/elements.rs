@@ -176,7 +176,7 @@ impl CollectionId {
 
     /// Returns the key prefix shared by all elements in `part`.
     #[inline]
-    pub(crate) fn prefix(self, part: CollectionPart) -> [u8; PREFIX_LENGTH] {
+    pub fn prefix(self, part: CollectionPart) -> [u8; PREFIX_LENGTH] {
         let mut prefix = [part as u8; PREFIX_LENGTH];
         prefix[..4].copy_from_slice(&[b'{', self.slot_tag[0], self.slot_tag[1], b'}']);
         prefix[4..ID_LENGTH].copy_from_slice(&self.number.to_be_bytes());

@@ -34,6 +34,7 @@ use aryavarth_types::list::ListEnd;
 use aryavarth_types::stream::Stream;
 use aryavarth_types::types::{Collection, ValueType};
 use aryavarth_write_path::{BatchId, ChangedRecords, CollectionSummary, QueueState};
+use smallvec::SmallVec;
 
 pub(super) use self::walk::ElementCursor;
 use super::collections::MALFORMED;
@@ -41,6 +42,9 @@ use super::context::{LARGE_VALUE_BYTES, Value};
 use crate::Context;
 use crate::blocks::{self, BlockReadError, CommittedElements, ElementBlockReader};
 use crate::error::CommandError;
+
+/// An element's storage key, which needs no allocation if its suffix has an ordinary length.
+pub(super) type InlineKey = SmallVec<[u8; 96]>;
 
 /// The metadata stored under a large collection's key. The elements are stored in separate records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -207,13 +211,21 @@ impl<'s> Elements<'_, '_, 's> {
         self.id.element_key(part, suffix)
     }
 
+    /// Like [`key`](Elements::key), but avoids an allocation for a key that is only borrowed.
+    #[inline]
+    fn inline_key(&self, part: CollectionPart, suffix: &[u8]) -> InlineKey {
+        let mut key = InlineKey::from_slice(&self.id.prefix(part));
+        key.extend_from_slice(suffix);
+        key
+    }
+
     /// Returns a copy of an element's value, or `None` if the element does not exist.
     pub fn get(
         &mut self,
         part: CollectionPart,
         suffix: &[u8],
     ) -> Result<Option<Vec<u8>>, CommandError> {
-        let key = self.id.element_key(part, suffix);
+        let key = self.inline_key(part, suffix);
         self.value(&key)
     }
 

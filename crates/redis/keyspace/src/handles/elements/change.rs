@@ -96,10 +96,10 @@ impl Elements<'_, '_, '_> {
         following: &[&[u8]],
     ) -> Result<usize, CommandError> {
         self.cx.work_budget().mark_not_restartable();
-        let key = self.id.element_key(part, suffix);
+        let key = self.inline_key(part, suffix);
         let stored = self.stored();
         let (state, edit) = self.cx.access.lock_queue_with_editor(self.cx.call.queue_id);
-        let additional = match stored.stage_run(state, (self.id, &key), change, following, edit) {
+        let additional = match stored.stage_run(state, (self.id, &*key), change, following, edit) {
             Ok(additional) => additional,
             Err(error) => return Err(self.unreadable(error)),
         };

@@ -22,25 +22,24 @@ use aryavarth_types::elements::{
 use aryavarth_types::map::NamedCollection;
 use aryavarth_types::table::{InsertionOrderedMap, TextSpan};
 use aryavarth_types::types::{Collection, ValueType};
-use smallvec::SmallVec;
 
 use super::view::Blocks;
 use crate::Context;
 use crate::error::CommandError;
 use crate::handles::collections::MALFORMED;
-use crate::handles::elements::{CollectionRoot, Elements};
+use crate::handles::elements::{CollectionRoot, Elements, InlineKey};
 use crate::handles::storage::element_writes::{ElementWrites, WriteKind};
 use crate::handles::storage::remainder;
 use crate::handles::write::{DEL, Event};
 
-/// The storage key of a named element, which needs no allocation for names of ordinary length.
-pub(super) struct ElementKey(SmallVec<[u8; 96]>);
+/// The storage key of a named element.
+pub(super) struct ElementKey(InlineKey);
 
 impl ElementKey {
     #[inline]
     pub fn new(blocks: &Blocks, name: &[u8]) -> ElementKey {
         let prefix = blocks.root.id.named_element_key_prefix(CollectionPart::Names, name);
-        let mut key = SmallVec::from_slice(&prefix);
+        let mut key = InlineKey::from_slice(&prefix);
         key.extend_from_slice(name);
         ElementKey(key)
     }
