@@ -4,7 +4,9 @@
 use std::ops::Range;
 
 use aryavarth_types::blocks::{Block, InsertionOrder};
-use aryavarth_types::elements::{CollectionPart, Element, ElementRef, KEY_OVERHEAD};
+use aryavarth_types::elements::{
+    CollectionPart, Element, ElementRef, KEY_OVERHEAD, suffix, unpack_score,
+};
 
 /// Size in bytes at which an element buffer is considered full.
 const MAX_BUFFER_BYTES: usize = 1 << 20;
@@ -61,6 +63,32 @@ impl<'s> BufferedElement<'s> {
         self.part((middle, value)).get(skipped..).unwrap_or_default()
     }
 
+    /// Returns the first eight bytes of the key suffix, padded with zeros, and the suffix's length.
+    #[inline]
+    fn suffix_head(self) -> ([u8; 8], usize) {
+        let start = self.part(self.span.start);
+        let middle = self.part((self.span.middle, self.span.value));
+        let shared = suffix(start);
+        let own = if start.is_empty() { suffix(middle) } else { middle };
+        let byte = |at: usize| shared.get(at).or_else(|| own.get(at - shared.len())).copied();
+        let length = shared.len() + own.len() + usize::from(self.span.zeros);
+        (std::array::from_fn(|at| byte(at).unwrap_or(0)), length)
+    }
+
+    /// Returns the encoded position of a list item, or `None` if its key is malformed.
+    #[inline]
+    pub fn position_suffix(self) -> Option<[u8; 8]> {
+        let (head, length) = self.suffix_head();
+        (length == head.len()).then_some(head)
+    }
+
+    /// Decodes an element of [`CollectionPart::Scores`], or returns `None` if its key is malformed.
+    #[inline]
+    pub fn score_and_member(self) -> Option<(f64, &'s [u8])> {
+        let (head, length) = self.suffix_head();
+        (length >= head.len()).then(|| (unpack_score(head), self.name()))
+    }
+
     /// Assembles the element's full key in `buffer`, and returns it together with the value.
     #[inline]
     pub fn assemble_key_and_value(self, buffer: &'s mut Vec<u8>) -> ElementRef<'s> {
@@ -108,20 +136,19 @@ impl ElementBuffer {
         self.spans.iter().map(|span| BufferedElement { bytes: &self.bytes, span })
     }
 
-    /// Returns a copy of the element at `index`. A very long value is moved out instead,
+    /// Returns a copy of the value at `index`. A very long value is moved out instead,
     /// leaving only its key in the buffer.
-    pub fn take_element(&mut self, index: usize) -> Option<Element> {
-        let element = self.get(index)?;
-        if element.value().len() < MAX_BUFFER_BYTES {
-            return Some(element.to_element());
+    pub fn take_value(&mut self, index: usize) -> Option<Vec<u8>> {
+        let value = self.get(index)?.value();
+        if value.len() < MAX_BUFFER_BYTES {
+            return Some(value.to_vec());
         }
         // Take the buffer's allocation instead of copying the value. A value this long fills the
         // buffer, so nothing can be stored after it.
-        let key = element.key();
         let span = &mut self.spans[index];
         span.end = span.value;
         let before = self.bytes.drain(..span.value as usize).collect();
-        Some(Element { key, value: std::mem::replace(&mut self.bytes, before) })
+        Some(std::mem::replace(&mut self.bytes, before))
     }
 
     pub(super) fn reset(&mut self, element_capacity: usize) {

@@ -8,14 +8,18 @@ use aryavarth::{Keyspace, KvStore, RangeEnd};
 use aryavarth_testkit::quick_or_full;
 use aryavarth_topology::{ELEMENTS, Slot};
 use aryavarth_types::blocks::{BlockEdit, InsertionOrder};
-use aryavarth_types::elements::{CollectionId, CollectionPart, part_prefix, suffix};
+use aryavarth_types::elements::{
+    CollectionId, CollectionPart, decode_score_suffix, part_prefix, suffix,
+};
 use aryavarth_write_path::{
     BatchError, BatchNumber, Log, ProposalStatus, ProposedBatch, QueueId, WriteQueue,
 };
 use fastrand::Rng;
 use parking_lot::Mutex;
 
-use super::{CommittedElements, ElementBlockReader, ElementBuffer, ElementUpdate, Result};
+use super::{
+    BufferedElement, CommittedElements, ElementBlockReader, ElementBuffer, ElementUpdate, Result,
+};
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -115,7 +119,7 @@ impl Subject {
         committed
             .scan_for_update(state, (self.id, (keys.0, keys.1)), from, 1, &mut buffer)
             .unwrap();
-        let found = buffer.take_element(0);
+        let found = buffer.get(0).map(BufferedElement::to_element);
         assert_eq!(found.as_ref().map(|it| (&it.key, &it.value)), expected);
     }
 
@@ -159,6 +163,12 @@ fn check(
             assert_eq!(
                 stretch.get(at).map(|it| (it.key(), it.value())),
                 Some((key.clone(), &value[..]))
+            );
+            let element = stretch.get(at).unwrap();
+            assert_eq!(element.position_suffix(), <[u8; 8]>::try_from(suffix(key)).ok());
+            assert_eq!(
+                element.score_and_member().map(|(score, _)| score.to_bits()),
+                decode_score_suffix(suffix(key)).map(|(score, _)| score.to_bits())
             );
         }
     }

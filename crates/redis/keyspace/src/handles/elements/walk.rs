@@ -65,8 +65,14 @@ impl ElementCursor {
         &mut self,
         elements: &mut Elements<'_, '_, '_>,
     ) -> Result<Option<Element>, CommandError> {
-        self.next_buffered(elements)?;
-        Ok(self.stretch.take_element(self.next - 1))
+        let key = self.next_buffered(elements)?.map(BufferedElement::key);
+        Ok(key.zip(self.take_value()).map(|(key, value)| Element { key, value }))
+    }
+
+    /// Returns the value of the [current](ElementCursor::current) element. A very long value is
+    /// moved out of the cursor instead of being copied, so it can be taken only once.
+    pub fn take_value(&mut self) -> Option<Vec<u8>> {
+        self.stretch.take_value(self.next.wrapping_sub(1))
     }
 
     /// Returns the next element. The reply is held until any uncommitted changes that were read

@@ -13,7 +13,7 @@ use std::iter;
 use std::ops::{ControlFlow, Range};
 
 use aryavarth_types::elements::{
-    CollectionPart, Element, LIST_POSITION_GAP, MAX_UNSPLIT_LENGTH, decode_position_suffix,
+    CollectionPart, LIST_POSITION_GAP, MAX_UNSPLIT_LENGTH, decode_position_suffix,
     encode_position_suffix,
 };
 use aryavarth_types::list::{self, Items, List, ListEnd};
@@ -42,12 +42,6 @@ pub struct ListItem {
 }
 
 impl ListItem {
-    #[inline]
-    fn from_element(rank: usize, element: Element) -> Result<ListItem, CommandError> {
-        let suffix = element.suffix().try_into().map_err(|_| MALFORMED)?;
-        Ok(ListItem { value: element.value, rank, suffix })
-    }
-
     pub(in crate::handles) fn position(&self) -> u64 {
         u64::from_be_bytes(self.suffix)
     }
@@ -71,10 +65,9 @@ pub(in crate::handles) struct ItemRef<'i> {
 impl ItemRef<'_> {
     #[inline]
     pub fn to_item(self) -> Result<ListItem, CommandError> {
-        match self.element {
-            Some(element) => ListItem::from_element(self.rank, element.to_element()),
-            None => Ok(ListItem { value: self.value.to_vec(), rank: self.rank, suffix: [0; 8] }),
-        }
+        let suffix = self.element.map_or(Some([0; 8]), BufferedElement::position_suffix);
+        let Some(suffix) = suffix else { return Err(MALFORMED) };
+        Ok(ListItem { value: self.value.to_vec(), rank: self.rank, suffix })
     }
 }
 
@@ -142,7 +135,7 @@ impl MapView<'_, '_, '_, List> {
         // the items are read.
         let mut items = Vec::with_capacity(ranks.len().min(16));
         match &mut self.source {
-            // Use `next_owned`, which moves a very long item out of the cursor instead of copying
+            // Use `take_value`, which moves a very long item out of the cursor instead of copying
             // it.
             MapSource::Blocks(cx, blocks) if !ranks.is_empty() => {
                 cx.work_budget().declare_element_reads(ranks.len() as u64)?;
@@ -150,10 +143,12 @@ impl MapView<'_, '_, '_, List> {
                 let cursor = blocks.cursor(&mut elements, CollectionPart::Items, &ranks, from)?;
                 let mut cursor = cursor.with_size_hint(ranks.len());
                 for rank in ranks_from(ranks, from) {
-                    let Some(element) = cursor.next_owned(&mut elements)? else {
+                    let element = cursor.next_buffered(&mut elements)?;
+                    let suffix = element.and_then(BufferedElement::position_suffix);
+                    let Some((suffix, value)) = suffix.zip(cursor.take_value()) else {
                         return Err(MALFORMED);
                     };
-                    items.push(ListItem::from_element(rank, element)?);
+                    items.push(ListItem { value, rank, suffix });
                 }
             }
             _ => self.range(ranks, from, usize::MAX, |item| {

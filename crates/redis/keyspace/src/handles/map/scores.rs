@@ -13,6 +13,7 @@ use aryavarth_types::sorted_set::{self, Entries, SortedSet};
 use super::view::{Blocks, MapSource};
 use super::{CollectionMap, MapView, Packed, Storage};
 use crate::Context;
+use crate::blocks::BufferedElement;
 use crate::error::{CommandError, CommandResult};
 use crate::handles::collections::MALFORMED;
 use crate::handles::elements::Elements;
@@ -121,8 +122,9 @@ impl MapView<'_, '_, '_, SortedSet> {
                 let cursor = blocks.cursor(&mut elements, CollectionPart::Scores, &ranks, from)?;
                 let mut cursor = cursor.with_size_hint(ranks.len());
                 for _ in ranks {
-                    let entry =
-                        cursor.next(&mut elements)?.and_then(|it| decode_score_suffix(it.suffix()));
+                    let entry = cursor
+                        .next_buffered(&mut elements)?
+                        .and_then(BufferedElement::score_and_member);
                     let Some((score, member)) = entry else { return Err(MALFORMED) };
                     visit(member, score);
                 }
@@ -152,8 +154,8 @@ impl MapView<'_, '_, '_, SortedSet> {
                 let mut elements = blocks.elements::<SortedSet>(cx);
                 let mut cursor =
                     elements.range_cursor(CollectionPart::Scores, &start, end, ListEnd::Left);
-                while let Some(element) = cursor.next(&mut elements)? {
-                    let (score, member) = decode_score_suffix(element.suffix()).ok_or(MALFORMED)?;
+                while let Some(element) = cursor.next_buffered(&mut elements)? {
+                    let (score, member) = element.score_and_member().ok_or(MALFORMED)?;
                     if visit(member, score).is_break() {
                         break;
                     }
@@ -248,8 +250,8 @@ fn copy_remainder(
         let cursor = blocks.cursor(&mut elements, CollectionPart::Scores, &ranks, ListEnd::Left)?;
         let mut cursor = cursor.with_size_hint(ranks.len());
         for _ in ranks {
-            let element = cursor.next(&mut elements)?.ok_or(MALFORMED)?;
-            let (score, member) = decode_score_suffix(element.suffix()).ok_or(MALFORMED)?;
+            let element = cursor.next_buffered(&mut elements)?.ok_or(MALFORMED)?;
+            let (score, member) = element.score_and_member().ok_or(MALFORMED)?;
             sorted_set::write_entry(&mut bytes, member, score);
             if bytes.len() > max_bytes {
                 return Ok(None);
