@@ -324,10 +324,10 @@ impl<'s> Elements<'_, '_, 's> {
         update: impl FnOnce(&mut CollectionSummary),
     ) -> Result<(), CommandError> {
         let id = self.id;
-        let mut summary = self.summary()?;
-        update(&mut summary);
-        if let Some(state) = self.queue() {
-            state.cache_summary(id, summary);
+        // Reading the summary caches it if necessary, and makes the reply depend on its batch.
+        self.read_summary(|_| ())?;
+        if let Some(summary) = self.queue().and_then(|state| state.summary_mut(id)) {
+            update(summary);
         }
         Ok(())
     }
