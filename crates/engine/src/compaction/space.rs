@@ -7,6 +7,7 @@ use crate::error::{Error, Result};
 use crate::keyspaces::blind;
 use crate::log::Segment;
 use crate::log::reserve::{CompactionLoan, DiskFullness, SpaceClaim};
+use crate::options::Maintenance;
 use crate::reclaim;
 use crate::replicated::ReplicatedLogsGuard;
 
@@ -49,13 +50,17 @@ impl Compactor {
             Err(Error::DiskFull { .. }) if claim() > SpaceClaim::Growth => {
                 self.compact_and_write(write)
             }
-            Err(Error::DiskFull { .. })
-                if self.saves_space() || self.segments.reserve.has_much_garbage() =>
-            {
+            Err(Error::DiskFull { .. }) if self.should_compact_for_growth() => {
                 self.compact_and_grow(write)
             }
             written => written,
         }
+    }
+
+    fn should_compact_for_growth(&self) -> bool {
+        self.saves_space()
+            || (self.options.maintenance == Maintenance::Background
+                && self.segments.reserve.should_wait_for_compaction())
     }
 
     /// Frees disk space and retries a write that grows the store.

@@ -68,6 +68,8 @@ const MAX_MARGIN: u64 = 1 << 30;
 /// The amount of garbage above which all writes wait for compaction on a full disk, as a multiple of
 /// [`ReserveQuotas::margin`]. This is a quarter of the log, but between 128 KiB and 8 GiB.
 const MUCH_GARBAGE_IN_MARGINS: u64 = 8;
+/// How long writes wait for garbage to be reclaimed while compaction makes no progress.
+const GARBAGE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum size of the reserve file in bytes.
 const CAPACITY: u64 = 1 << 30;
 /// How long a [request for disk space](DiskReserve::request_space) stays in effect. Without a
@@ -275,11 +277,22 @@ struct RoomRequest {
     until: Duration,
 }
 
+/// A period during which writes wait because a full disk holds much garbage. It is forgotten as soon
+/// as compaction has noticeably reduced the garbage.
+#[derive(Clone, Copy, Debug)]
+struct GarbageWait {
+    /// The most bytes of garbage that were measured during this period.
+    peak_garbage: u64,
+    /// When writes stop waiting, by the monotonic clock.
+    until: Duration,
+}
+
 /// The result of the last check of the disk. Its lock is never held during I/O.
 #[derive(Debug, Default)]
 struct LastCheck {
     room: Option<AvailableSpace>,
     unmet_request: Option<RoomRequest>,
+    garbage_wait: Option<GarbageWait>,
 }
 
 /// Whether the reserve released space.
@@ -550,6 +563,10 @@ impl DiskReserve {
         let room = AvailableSpace { shares, spare: held.saturating_add(free) };
         let mut last_check = self.last_check();
         last_check.room = Some(room);
+        last_check.garbage_wait =
+            last_check.garbage_wait.filter(|wait| shares.garbage + margin > wait.peak_garbage).map(
+                |wait| GarbageWait { peak_garbage: wait.peak_garbage.max(shares.garbage), ..wait },
+            );
         last_check.unmet_request = last_check.unmet_request.filter(|request| {
             room.needs_compaction(request.claim, request.bytes)
                 && self.disk.monotonic() < request.until
@@ -566,20 +583,19 @@ impl DiskReserve {
             return DiskFullness::Ample;
         }
         let fullness = self.refresh_fullness();
-        let is_full_of_garbage = fullness >= DiskFullness::Tight && self.has_much_garbage();
-        if is_full_of_garbage || self.last_check().unmet_request.is_some() {
-            DiskFullness::Backlogged
-        } else {
-            fullness
-        }
+        if self.last_check().unmet_request.is_some() { DiskFullness::Backlogged } else { fullness }
     }
 
-    /// Returns whether the last check found so much garbage that a write which adds data should
-    /// wait for compaction instead of being rejected.
-    pub fn has_much_garbage(&self) -> bool {
-        self.last_check().room.is_some_and(|AvailableSpace { shares, .. }| {
-            shares.best_case().garbage > MUCH_GARBAGE_IN_MARGINS * shares.margin
-        })
+    /// Returns whether a write that finds the disk full should wait for compaction instead of being
+    /// rejected, because much of the log is garbage. Some garbage cannot be reclaimed, so this
+    /// returns `false` once compaction has made no progress for [`GARBAGE_TIMEOUT`].
+    pub fn should_wait_for_compaction(&self) -> bool {
+        let now = self.disk.monotonic();
+        let mut last_check = self.last_check();
+        let Some(AvailableSpace { shares, .. }) = last_check.room else { return false };
+        let new_wait = GarbageWait { peak_garbage: shares.garbage, until: now + GARBAGE_TIMEOUT };
+        shares.best_case().garbage > MUCH_GARBAGE_IN_MARGINS * shares.margin
+            && now < last_check.garbage_wait.get_or_insert(new_wait).until
     }
 
     /// Returns the disk space available for writes. While space is ample, this reuses the last
@@ -645,6 +661,25 @@ mod tests {
     use crate::disk::sim::SimDisk;
     use crate::options::{Maintenance, Options};
     use crate::store::KvStore;
+
+    #[test]
+    fn writes_wait_for_garbage_only_while_compaction_makes_progress() {
+        let disk = SimDisk::new();
+        let options = Options::tiny_for_tests().maintenance(Maintenance::Manual);
+        let store = KvStore::open_with("/store", options.disk(Arc::new(disk.clone()))).unwrap();
+        let reserve = &store.contents().segments.reserve;
+        let waits_with_garbage = |percent: u64| {
+            reserve.set_quotas(ReserveQuotas::for_log(100 << 20, percent << 20, 2, 64 << 20));
+            reserve.refresh_fullness();
+            reserve.should_wait_for_compaction()
+        };
+        assert!(!waits_with_garbage(20));
+        assert!(waits_with_garbage(50));
+        disk.advance_clocks(GARBAGE_TIMEOUT);
+        assert!(!waits_with_garbage(50));
+        assert!(!waits_with_garbage(70));
+        assert!(waits_with_garbage(60));
+    }
 
     #[test]
     fn writes_wait_for_unsettled_space_but_not_for_live_data() {

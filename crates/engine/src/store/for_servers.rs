@@ -288,6 +288,9 @@ impl KvStore {
         let segments = &core.contents.segments;
         if core.options.maintenance == Maintenance::Background {
             let fullness = segments.reserve.fullness();
+            if fullness >= DiskFullness::Tight && segments.reserve.should_wait_for_compaction() {
+                return DiskFullness::Backlogged;
+            }
             if fullness != DiskFullness::Exhausted {
                 return fullness;
             }
