@@ -293,7 +293,13 @@ impl PendingChanges {
             has_permanent_element |= row.current.is_some_and(|value| value.deadline.is_none());
             self.add_writes::<C>(suffix, row, &mut writes);
         }
-        if growth < 0 && remainder::is_bulk_removal(writes.len(), || writes.mean_element_size()) {
+        // A few removed hash fields say nothing about the size of the values that remain.
+        let is_representative =
+            has_scores::<C>() || writes.len() >= remainder::MIN_REMOVALS_FOR_REWRITE;
+        if growth < 0
+            && is_representative
+            && remainder::is_bulk_removal(writes.len(), || writes.mean_element_size())
+        {
             let removed = growth.unsigned_abs();
             let kept = (blocks.elements::<C>(cx).stored_len()? as usize).saturating_sub(removed);
             if kept == 0 {
