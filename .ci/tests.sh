@@ -113,6 +113,13 @@ goals() {
     done
 }
 
+# Fails if a common command takes more instructions than its limit in bench/suite/costs/instructions.py.
+instruction_counts() {
+    need_programs python3 strace valgrind
+    cargo build --profile dist --locked
+    bench/costs.py instructions "$TARGET/dist/aryavarth-server" --quick --dir "$SCRATCH"
+}
+
 # Repeats tests only if each failure is a missed goal: see tests/testkit/src/delay.rs.
 best_of_three() {
     local attempt missed

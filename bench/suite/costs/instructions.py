@@ -16,16 +16,17 @@ from .pipelines import send
 from .rows import Subjects, sections
 
 KEYS, PIPELINES = 200, 100
-# Each row has a type of costs.txt, a size, an operation, and its limit in thousands of instructions.
+# Each row has a type of costs.txt, a size, an operation, and its limit in thousands of instructions. The limits
+# guard against regressions, and are about a tenth above the counts of a build without link-time optimisation.
 ROWS = [
-    ("counter", 1, "GET <key>", 99),
-    ("counter", 1, "SET <key> <text>", 99),
-    ("list", 100, "LPUSH <key> <text><text> ; RPOP <key>", 99),
-    ("sorted-set", 500, "ZADD <key> <n> <text> ; ZPOPMIN <key>", 99),
-    ("hash", 100, "HINCRBY <key> count 1", 99),
-    ("hash", 100, "HSET <key> <member> <text>", 99),
-    ("hash", 10, "HSET <key> <member> <text>", 99),
-    ("stream", 10, "XADD <key> * body <text><text><text><text>", 99),
+    ("counter", 1, "GET <key>", 4),
+    ("counter", 1, "SET <key> <text>", 6.5),
+    ("list", 100, "LPUSH <key> <text><text> ; RPOP <key>", 37),
+    ("sorted-set", 500, "ZADD <key> <n> <text> ; ZPOPMIN <key>", 72),
+    ("hash", 100, "HINCRBY <key> count 1", 23),
+    ("hash", 100, "HSET <key> <member> <text>", 22),
+    ("hash", 10, "HSET <key> <member> <text>", 11),
+    ("stream", 10, "XADD <key> * body <text><text><text><text>", 30),
 ]
 # Valgrind passes PR_GET_AUXV on to the kernel, whose answer is wrong for the program. Without it, the program reads /proc.
 WITHOUT_PRCTL = "strace -D -o /dev/null -e trace=prctl -e inject=prctl:error=EINVAL".split()
