@@ -293,13 +293,7 @@ impl PendingChanges {
             has_permanent_element |= row.current.is_some_and(|value| value.deadline.is_none());
             self.add_writes::<C>(suffix, row, &mut writes);
         }
-        // A few removed hash fields say nothing about the size of the values that remain.
-        let is_representative =
-            has_scores::<C>() || writes.len() >= remainder::MIN_REMOVALS_FOR_REWRITE;
-        if growth < 0
-            && is_representative
-            && remainder::is_bulk_removal(writes.len(), || writes.mean_element_size())
-        {
+        if growth < 0 && remainder::is_bulk_removal(writes.len(), || writes.mean_element_size()) {
             let removed = growth.unsigned_abs();
             let kept = (blocks.elements::<C>(cx).stored_len()? as usize).saturating_sub(removed);
             if kept == 0 {
@@ -307,7 +301,14 @@ impl PendingChanges {
                 cx.remove_with_events(key, &[event, DEL]);
                 return Ok(WriteOutcome::Written);
             }
-            if remainder::should_rewrite(cx.data(), kept, removed, || writes.mean_element_size()) {
+            // A few removed hash fields say nothing about the size of the values that remain.
+            let is_representative = !matches!(C::TYPE, ValueType::Hash)
+                || writes.len() >= remainder::MIN_REMOVALS_FOR_REWRITE;
+            if is_representative
+                && remainder::should_rewrite(cx.data(), kept, removed, || {
+                    writes.mean_element_size()
+                })
+            {
                 return Ok(WriteOutcome::NeedsRewrite);
             }
         }
