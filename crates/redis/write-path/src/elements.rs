@@ -13,7 +13,8 @@
 //! contains a record's full new value rather than a delta.
 //!
 //! Range reads need the changes [in key order](order). That index is built by the first command
-//! that needs it, and is then updated with each change.
+//! that needs it, and is then updated with each change. It is dropped again once commands stop
+//! using it, for example because they find all their records in the [cache](open).
 
 mod open;
 mod order;
@@ -75,9 +76,10 @@ pub(super) struct UncommittedElements {
     /// The newest batch that changes any elements, which may already have completed.
     newest: BatchNumber,
 
-    /// An index of the uncommitted changes, sorted by key. It is `None` until a command first needs
-    /// it.
+    /// An index of the uncommitted changes, sorted by key. It is `None` until a command needs it.
     order: Option<SortedChangeIndex>,
+    /// Whether a command has used `order` since it was last empty.
+    is_order_used: bool,
     pub(super) open: OpenCollections,
 }
 
@@ -121,7 +123,11 @@ impl UncommittedElements {
     pub(super) fn remove_completed_batch(&mut self, batch: &WriteBatch, number: BatchNumber) {
         match &mut self.order {
             Some(order) if self.newest > number => order.remove_completed_batch(number, batch),
-            Some(order) => order.clear(),
+            Some(order) if self.is_order_used => {
+                order.clear();
+                self.is_order_used = false;
+            }
+            Some(_) => self.order = None,
             None => {}
         }
     }
@@ -154,7 +160,7 @@ impl QueueState {
     fn add_change(&mut self, key: &[u8], effect: WriteEffect<'_>) {
         let OpenBatch { number, batch, overlay, fixed, before_request, replaced, .. } =
             &mut self.open;
-        let earlier = overlay.find(batch, KEYSPACE, key).filter(|operation| operation >= fixed);
+        let earlier = overlay.find_or_index_next(batch, KEYSPACE, key, *fixed);
         if let Some(operation) = earlier {
             if operation < *before_request {
                 replaced.save(batch, operation);
@@ -190,11 +196,14 @@ impl QueueState {
         Some(ElementChange { value, batch })
     }
 
-    /// Returns the uncommitted records of a collection, or `None` if there are none.
-    pub fn changed_records(&mut self, id: CollectionId) -> Option<ChangedRecords<'_>> {
+    /// Returns the index of uncommitted changes, which is built if necessary, and the batches that
+    /// it refers to. Returns `None` if no element has uncommitted changes.
+    #[inline]
+    fn change_index(&mut self) -> Option<(&mut SortedChangeIndex, UncommittedBatches<'_>)> {
         if !self.has_elements() {
             return None;
         }
+        self.elements.is_order_used = true;
         let order = self.elements.order.get_or_insert_with(|| {
             let mut order = SortedChangeIndex::default();
             for InFlight { proposed, .. } in &self.in_flight {
@@ -203,9 +212,13 @@ impl QueueState {
             order.add_batch(self.open.number, &self.open.batch);
             order
         });
-        order
-            .sort_collection_changes(id, UncommittedBatches(&self.in_flight, &self.open.batch))
-            .then_some(())?;
+        Some((order, UncommittedBatches(&self.in_flight, &self.open.batch)))
+    }
+
+    /// Returns the uncommitted records of a collection, or `None` if there are none.
+    pub fn changed_records(&mut self, id: CollectionId) -> Option<ChangedRecords<'_>> {
+        let (order, batches) = self.change_index()?;
+        order.sort_collection_changes(id, batches).then_some(())?;
         self.elements.order.as_ref()?.collection_changes(self, id)
     }
 
@@ -327,6 +340,24 @@ mod tests {
         for (completed, left) in (1..).zip([3, 2, 1, 0]) {
             queue.on_batches_completed(BatchNumber(completed));
             assert_eq!(changed_items(&mut queue.lock(), id).len(), left);
+        }
+    }
+
+    #[test]
+    fn the_index_is_kept_only_while_commands_use_it() {
+        let write_queues = fake_write_queues(1);
+        let id = CollectionId::new(Slot::for_key(b"key"), 1);
+        let queue = write_queues.get(QueueId::FIRST);
+        for (number, is_used) in (1..).zip([true, false, true]) {
+            let mut state = queue.lock();
+            state.stage_element(&id.element_key(CollectionPart::Items, b"1"), Some(b"x"));
+            if is_used {
+                assert_eq!(changed_items(&mut state, id).len(), 1);
+            }
+            state.propose_now();
+            drop(state);
+            queue.on_batches_completed(BatchNumber(number));
+            assert_eq!(queue.lock().elements.order.is_some(), is_used);
         }
     }
 

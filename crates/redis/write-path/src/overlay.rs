@@ -55,8 +55,32 @@ impl Overlay {
         (self.slots[self.slot(batch, keyspace, key)] as usize).checked_sub(1)
     }
 
+    /// Like [`find`](Overlay::find), but ignores the operations before index `first`. If this
+    /// returns `None`, the caller must append an operation on `key` to `batch`. That operation is
+    /// indexed in advance, so that its key is hashed only once.
+    pub fn find_or_index_next(
+        &mut self,
+        batch: &WriteBatch,
+        keyspace: KeyspaceNumber,
+        key: &[u8],
+        first: usize,
+    ) -> Option<usize> {
+        if batch.len() <= FEW {
+            return (first..batch.len()).rfind(|number| is_on(batch, *number, keyspace, key));
+        }
+        self.index(batch);
+        let slot = self.slot(batch, keyspace, key);
+        let found = (self.slots[slot] as usize).checked_sub(1).filter(|number| *number >= first);
+        if found.is_none() {
+            self.indexed += 1;
+            self.slots[slot] = self.indexed as u32;
+        }
+        found
+    }
+
+    #[inline]
     fn index(&mut self, batch: &WriteBatch) {
-        if batch.len() * 2 > self.slots.len() {
+        if batch.len() * 2 >= self.slots.len() {
             self.slots.clear();
             self.slots.resize(table_length(batch.len()), 0);
             self.indexed = 0;

@@ -10,6 +10,7 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use aryavarth::{Operation, ValueTag, WriteBatch, WriteEffect};
 use aryavarth_types::elements::CollectionId;
+use smallvec::SmallVec;
 
 use super::{ById, KEYSPACE};
 use crate::{BatchId, BatchNumber, InFlight, QueueState};
@@ -19,7 +20,7 @@ const KEPT: usize = 56;
 
 /// Identifies an operation by its batch number and its index within that batch.
 type OperationPosition = (BatchNumber, usize);
-type Keys = BTreeMap<Box<[u8]>, Change>;
+type Keys = BTreeMap<SmallVec<[u8; 32]>, Change>;
 
 #[derive(Debug, Default)]
 pub(super) struct SortedChangeIndex(ById<Collection>);
@@ -31,7 +32,7 @@ struct Collection {
     /// have to skip over every element recently popped from a list.
     removed: Keys,
     /// The positions of all uncommitted operations on the collection, oldest first.
-    places: VecDeque<OperationPosition>,
+    places: SmallVec<[OperationPosition; 4]>,
     /// Number of leading entries of `places` that have been merged into `set` and `removed`.
     sorted: usize,
     /// Upper bound on the number of elements in any record in `set`.
@@ -59,7 +60,7 @@ impl Collection {
         let (to, from) =
             if effect == WriteEffect::Remove { (removed, set) } else { (set, removed) };
         from.remove(key);
-        to.insert(key.into(), Change { place, stored: Cell::new(None) });
+        to.insert(SmallVec::from_slice(key), Change { place, stored: Cell::new(None) });
     }
 }
 
@@ -83,8 +84,8 @@ impl SortedChangeIndex {
         let Some(id) = CollectionId::from_element_key(key) else { return };
         let collection = self.0.entry(id).or_default();
         collection.widest = elements(effect).max(collection.widest);
-        if collection.places.back().is_none_or(|last| *last < position) {
-            collection.places.push_back(position);
+        if collection.places.last().is_none_or(|last| *last < position) {
+            collection.places.push(position);
         } else if collection.places.get(collection.sorted).is_none_or(|first| position < *first)
             && (effect == WriteEffect::Remove || !collection.removed.is_empty())
         {
@@ -130,12 +131,14 @@ impl SortedChangeIndex {
             let Some(Collection { set, removed, places, sorted, .. }) = self.0.get_mut(&id) else {
                 continue;
             };
-            if places.back().is_none_or(|(newest, _)| *newest <= number) {
+            if places.last().is_none_or(|(newest, _)| *newest <= number) {
                 self.0.remove(&id);
                 continue;
             }
-            if places.pop_front_if(|(oldest, _)| *oldest == number).is_some() {
-                *sorted = sorted.saturating_sub(1);
+            if places[0].0 <= number {
+                let completed = places.partition_point(|place| place.0 <= number);
+                places.drain(..completed);
+                *sorted = sorted.saturating_sub(completed);
             }
             for keys in [set, removed] {
                 if keys.get(key).is_some_and(|change| change.place.0 == number) {
@@ -210,7 +213,7 @@ impl<'s> ChangedRecords<'s> {
 
     /// Returns the newest batch that changes the collection.
     pub fn newest_batch(self) -> Option<BatchId> {
-        self.collection.places.back().map(|(number, _)| self.state.id(*number))
+        self.collection.places.last().map(|(number, _)| self.state.id(*number))
     }
 
     pub fn has_removed_records(self) -> bool {
