@@ -185,7 +185,7 @@ fn parse(bytes: &[u8]) -> Result<Block<'_>> {
 
 /// Returns whether `record` is a block that contains an element at or after `key`.
 fn reaches(record: &ChangedRecord<'_>, key: &[u8]) -> bool {
-    record.is_block && parse(record.value).is_ok_and(|it| it.has_element_at_or_after(suffix(key)))
+    record.is_block && Block::has_element_at_or_after(record.value, suffix(key))
 }
 
 impl<'b> ElementBlockReader<'b> {

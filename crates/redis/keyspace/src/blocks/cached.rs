@@ -9,7 +9,7 @@ use std::cell::RefCell;
 use aryavarth::{DiskWaitPolicy, RangeEnd, Term};
 use aryavarth_base::clock;
 use aryavarth_base::containment::without_panic_containment;
-use aryavarth_types::blocks;
+use aryavarth_types::blocks::{self, Block};
 use aryavarth_types::elements::{CollectionId, part_prefix, suffix};
 use aryavarth_write_path::{BatchId, CachedRecord, QueueState};
 
@@ -136,7 +136,7 @@ impl ElementBlockReader<'_> {
                 ends_before_sought = record.is_block()
                     && !blocks::is_ordered_by_hash(key)
                     && sought.starts_with(part_prefix(key))
-                    && !parse(value)?.has_element_at_or_after(suffix(sought));
+                    && !Block::has_element_at_or_after(value, suffix(sought));
             }
             take(key, value)
         })?;

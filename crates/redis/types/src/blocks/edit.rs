@@ -60,11 +60,17 @@ impl BlockEdit {
         let place = found.map_or_else(|at| at..at, |at| at..at + 1);
         item.arrival = found.map_or(item.arrival, |at| old.get(at).arrival);
         let capacity = block_capacity_for(key, item.value).max(old.encoded_length());
-        if old.splice(place.clone(), &item, &mut self.bytes).is_some()
-            && self.bytes.len() <= capacity
-        {
-            self.records.push(key, block(&self.bytes));
-            return Some(());
+        let is_at_end =
+            !is_ordered_by_hash(key) && found.is_err_and(|at| at == 0 || at == old.element_count());
+        if old.splice(place.clone(), &item, &mut self.bytes).is_some() {
+            if self.bytes.len() <= capacity {
+                self.records.push(key, block(&self.bytes));
+                return Some(());
+            }
+            if is_at_end {
+                self.add_beside((key, old), item, place.start);
+                return Some(());
+            }
         }
         let mut suffixes = Vec::new();
         let mut items = decode(&[old], &mut suffixes)?;
@@ -74,9 +80,7 @@ impl BlockEdit {
             return Some(());
         }
         let cut = match found {
-            Err(at) if !is_ordered_by_hash(key) && (at == 0 || at == old.element_count()) => {
-                at.max(1)
-            }
+            Err(at) if is_at_end => at.max(1),
             _ => items.len() / 2,
         };
         let (left, right) = items.split_at(cut);
@@ -85,6 +89,22 @@ impl BlockEdit {
         }
         self.write(&separator_key(key, left[cut - 1].suffix, right[0].suffix), right, capacity);
         Some(())
+    }
+
+    /// Gives `item` a block of its own next to a full block, which is not decoded. The new block
+    /// comes first if `rank`, the number of elements before the item, is 0.
+    fn add_beside(&mut self, (key, full): Keyed<'_>, item: BlockItem<'_>, rank: usize) {
+        self.bytes.clear();
+        full.write_suffix(&full.get(rank.saturating_sub(1)), &mut self.bytes);
+        if rank == 0 {
+            let separator = separator_key(key, item.suffix, &self.bytes);
+            self.create(key, item);
+            full.copy_without(&[], &mut self.bytes);
+            self.records.push(&separator, block(&self.bytes));
+        } else {
+            let separator = separator_key(key, &self.bytes, item.suffix);
+            self.create(&separator, item);
+        }
     }
 
     /// Removes the element with the key suffix `suffix`, if it is present. `following` lists

@@ -96,13 +96,18 @@ impl<'b> Block<'b> {
     /// Parses an encoded block. Returns `None` if it is malformed.
     #[inline]
     pub fn parse(bytes: &'b [u8]) -> Option<Block<'b>> {
+        Block::parse_header(bytes).filter(|it| it.offset(it.element_count()) == it.elements.len())
+    }
+
+    /// Parses a block without checking that the lengths of its elements add up.
+    #[inline]
+    fn parse_header(bytes: &'b [u8]) -> Option<Block<'b>> {
         let (&[count, flags, prefix], rest) = bytes.split_first_chunk()?;
         let (prefix, rest) = rest.split_at_checked(prefix.into())?;
         let (lengths, elements) = rest.split_at_checked(2 * usize::from(count))?;
         let width = if flags & WITH_INSERTION_ORDER == 0 { 0 } else { size_of::<u16>() };
         let shape = Shape { prefix, zeros: usize::from(flags) & ZEROS.len(), width };
-        let block = Block { shape, lengths: lengths.as_chunks().0, elements };
-        (count > 0 && block.offset(count.into()) == elements.len()).then_some(block)
+        (count > 0).then_some(Block { shape, lengths: lengths.as_chunks().0, elements })
     }
 
     /// Returns the number of elements in the block.
@@ -223,13 +228,21 @@ impl<'b> Block<'b> {
         Err(high)
     }
 
-    /// Returns whether the key suffix of the last element is greater than or equal to `suffix`.
+    /// Returns whether the last element of the encoded block `bytes` has a key suffix greater than
+    /// or equal to `suffix`. This is cheaper than [parsing](Block::parse) the block, because it
+    /// ignores all other elements. The result is unspecified if the block is malformed.
     #[inline]
-    pub fn has_element_at_or_after(&self, suffix: &[u8]) -> bool {
-        let lengths = &self.lengths[self.element_count() - 1..];
-        let bytes = self.shape.width + usize::from(lengths[0][0]) + usize::from(lengths[0][1]);
-        let elements = &self.elements[self.elements.len() - bytes..];
-        Block { shape: self.shape, lengths, elements }.rank(suffix) == 0
+    pub fn has_element_at_or_after(bytes: &[u8], suffix: &[u8]) -> bool {
+        let Some(Block { shape, lengths, elements }) = Block::parse_header(bytes) else {
+            return false;
+        };
+        let (shared, wanted) = suffix.split_at(common_prefix_length(shape.prefix, suffix));
+        if let Some(byte) = shape.prefix.get(shared.len()) {
+            return wanted.first() < Some(byte);
+        }
+        let [middle, value] = lengths[lengths.len() - 1].map(usize::from);
+        let start = elements.len().checked_sub(middle + value);
+        start.is_some_and(|at| compare(&elements[at..at + middle], shape.zeros, wanted).is_ge())
     }
 
     /// Returns the number of elements whose key suffix sorts before `suffix`.

@@ -84,10 +84,9 @@ impl CachedRecord {
         if !self.is_block {
             return self.key() == key;
         }
-        let reaches = |block: Block<'_>| block.has_element_at_or_after(suffix(key));
         self.is_in_part_of(key)
             && self.key() <= key
-            && (self.is_last || Block::parse(self.value()).is_some_and(reaches))
+            && (self.is_last || Block::has_element_at_or_after(self.value(), suffix(key)))
     }
 
     /// Returns whether this record and `key` are in the same `CollectionPart`. Both must belong to
