@@ -88,6 +88,13 @@ pub fn may_be_in_block(key: &[u8]) -> bool {
         && (!is_in(key, &[CollectionPart::Stream]) || crate::stream::is_packable(suffix(key)))
 }
 
+/// Returns whether `key` identifies a piece of a stream's entries. Pieces are standalone records
+/// that sort before all of the stream's blocks, because only pending entries are packed.
+#[inline]
+pub fn is_stream_piece(key: &[u8]) -> bool {
+    is_in(key, &[CollectionPart::Stream]) && suffix(key).starts_with(crate::stream::PIECE_KEYS.0)
+}
+
 /// Returns whether a new element should be stored in a block rather than in its own record.
 #[inline]
 pub fn belongs_in_block(key: &[u8], value: &[u8]) -> bool {

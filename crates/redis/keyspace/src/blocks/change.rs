@@ -81,7 +81,9 @@ impl CommittedElements<'_> {
         // Adding an element may split an existing block, even if the element itself is stored in a
         // separate record.
         let may_meet_block = match change {
-            ElementUpdate::Add(..) => blocks::supports_block_packing(key),
+            ElementUpdate::Add(..) => {
+                blocks::supports_block_packing(key) && !blocks::is_stream_piece(key)
+            }
             ElementUpdate::Replace(_) | ElementUpdate::Remove => blocks::may_be_in_block(key),
         };
         let mut rest = RemainingWork::Single;

@@ -111,6 +111,23 @@ fn records_per_part(key: &[u8]) -> usize {
     }
 }
 
+/// If a write to the uncached record with `key` extends a queue or a stream, returns the index of
+/// the cached record that was its tail until now. The new record replaces that one in the cache,
+/// because the next append needs only the new tail.
+fn previous_tail(records: &[CachedRecord], key: &[u8], effect: WriteEffect<'_>) -> Option<usize> {
+    let WriteEffect::Set { tag, .. } = effect else { return None };
+    let tail = if tag == ValueTag::BLOCK {
+        records.iter().position(|record| record.is_last && record.is_in_part_of(key))
+    } else if blocks::is_stream_piece(key) {
+        let pieces =
+            (0..records.len()).filter(|index| blocks::is_stream_piece(records[*index].key()));
+        pieces.max_by_key(|index| records[*index].key())
+    } else {
+        None
+    };
+    tail.filter(|index| records[*index].key() < key)
+}
+
 #[derive(Debug, Default)]
 struct OpenCollection {
     summary: Option<CollectionSummary>,
@@ -153,7 +170,8 @@ impl OpenCollections {
             summary.cardinality = None;
         }
         let records = &mut collection.records;
-        let Some(index) = records.iter().position(|record| record.key() == key) else {
+        let cached = records.iter().position(|record| record.key() == key);
+        let Some(index) = cached.or_else(|| previous_tail(records, key, effect)) else {
             for record in records.iter_mut().filter(|it| it.is_last && it.is_in_part_of(key)) {
                 record.is_last = key < record.key();
             }
@@ -259,8 +277,24 @@ impl QueueState {
 #[cfg(test)]
 mod tests {
     use aryavarth_topology::Slot;
+    use aryavarth_types::stream::{StreamId, piece_key};
 
     use super::*;
+    use crate::fake::fake_write_queues;
+
+    #[test]
+    fn a_new_stream_piece_replaces_the_previous_one() {
+        let write_queues = fake_write_queues(1);
+        let mut state = write_queues.get(QueueId::FIRST).lock();
+        let id = CollectionId::new(Slot::for_key(b"key"), 1);
+        let [old, new] = [StreamId::MIN, StreamId::MAX].map(|first| piece_key(id, first));
+        let mut record = CachedRecord::default();
+        record.copy_from(&old, b"old", false);
+        state.cache_record(id, record);
+        state.stage_element(&new, Some(b"new"));
+        assert_eq!(state.cached_record(id, &new).map(CachedRecord::value), Some(&b"new"[..]));
+        assert!(state.cached_record(id, &old).is_none());
+    }
 
     #[test]
     fn the_cache_stays_within_its_limits() {

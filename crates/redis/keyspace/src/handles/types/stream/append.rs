@@ -105,12 +105,6 @@ pub(super) fn append(
             } else {
                 elements.add(CollectionPart::Stream, suffix(&piece_key), &value)?;
                 cache_last_chunk_id(&mut elements, first_id)?;
-                // The next append reads this piece, and would otherwise search the index for it.
-                let queue = cx.queue();
-                let mut record = queue.take_record_buffer();
-                record.copy_from(&piece_key, &value, false);
-                record.batch = queue.newest_uncommitted_batch();
-                queue.cache_record(collection, record);
             }
             cx.publish_element_change(key, collection, (KeyEvents::STREAM, "xadd"));
             Ok(id)
