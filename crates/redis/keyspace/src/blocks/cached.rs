@@ -60,6 +60,19 @@ impl CommittedElements<'_> {
         self.read_and_cache(state, id, |reader| reader.scan(keys, from, wanted, buffer))
     }
 
+    /// Returns the cached block in which the element with `key` belongs, if there is one, and the
+    /// uncommitted batch that the block depends on.
+    #[inline]
+    pub fn cached_block<'q>(
+        &self,
+        state: &'q mut QueueState,
+        id: CollectionId,
+        key: &[u8],
+    ) -> Option<(Block<'q>, Option<BatchId>)> {
+        let (record, batch) = self.cached_record(state, id, key).filter(|it| it.0.is_block())?;
+        Some((Block::parse(record.value())?, batch))
+    }
+
     /// Returns the cached record in which the element with `key` belongs, and the uncommitted batch
     /// that the record depends on, if any.
     #[inline]

@@ -3,7 +3,9 @@
 
 use aryavarth::{DiskWaitPolicy, RangeEnd};
 use aryavarth_types::blocks::{self, Block, BlockEdit, BlockItem, FillLevel, InsertionOrder};
-use aryavarth_types::elements::{CollectionId, part_prefix, suffix};
+use aryavarth_types::elements::{
+    CollectionId, CollectionPart, LIST_POSITION_GAP, decode_position_suffix, part_prefix, suffix,
+};
 use aryavarth_write_path::QueueState;
 
 use super::cached::rest_of_part;
@@ -52,6 +54,16 @@ enum RemainingWork {
 
 fn stage_records(state: &mut QueueState, edit: &BlockEdit) {
     edit.records().operations().for_each(|it| state.stage_record(it.key, it.effect));
+}
+
+/// Returns whether the cached bounds show that `key` is at an end of a list. The block there is not
+/// worth merging, because further pops will empty it or pushes will refill it.
+fn is_at_end_of_list(state: &QueueState, id: CollectionId, key: &[u8]) -> bool {
+    let ends = state.with_cached_summary(id, |summary| summary.ends).and_then(|(ends, _)| ends);
+    key.starts_with(&id.prefix(CollectionPart::Items))
+        && ends.zip(decode_position_suffix(suffix(key))).is_some_and(|((first, last), at)| {
+            at.abs_diff(first).min(at.abs_diff(last)) < LIST_POSITION_GAP
+        })
 }
 
 impl CommittedElements<'_> {
@@ -106,13 +118,9 @@ impl CommittedElements<'_> {
         }
         match rest {
             RemainingWork::Nothing => {}
-            // Merging is best-effort: an unreadable neighbouring block must not prevent the
-            // removal.
             RemainingWork::AfterRemoval { additional, fill } => {
-                if fill == FillLevel::Low
-                    && self.read(state.changed_records(id), |it| it.merge(key, edit)).is_ok()
-                {
-                    stage_records(state, edit);
+                if fill == FillLevel::Low && !is_at_end_of_list(state, id, key) {
+                    self.stage_merge(state, id, key, edit);
                 }
                 return Ok(additional);
             }
@@ -122,6 +130,20 @@ impl CommittedElements<'_> {
             }
         }
         Ok(0)
+    }
+
+    /// Tries to merge the block from which `key` was removed with a neighbour. Errors are ignored,
+    /// because an unreadable neighbour must not prevent the removal.
+    fn stage_merge(
+        &self,
+        state: &mut QueueState,
+        id: CollectionId,
+        key: &[u8],
+        edit: &mut BlockEdit,
+    ) {
+        if self.read(state.changed_records(id), |it| it.merge(key, edit)).is_ok() {
+            stage_records(state, edit);
+        }
     }
 
     /// Prefetches the records that the store will compare with `key` when it applies a change, if

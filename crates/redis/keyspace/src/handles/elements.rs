@@ -27,6 +27,7 @@ mod whole_records;
 
 use aryavarth::UnixMillis;
 use aryavarth_base::containment::read_without_containment;
+use aryavarth_types::blocks::MAX_BLOCK_ITEM_LENGTH;
 use aryavarth_types::elements::{
     CollectionId, CollectionPart, CompactEncodingState, Element, PrimaryPartRange, root,
 };
@@ -253,6 +254,34 @@ impl<'s> Elements<'_, '_, 's> {
             self.finish_read(result)
         })?;
         Ok(taken.filter(|_| exists))
+    }
+
+    /// Calls `visit` with the key suffix and value of the first element at or after `bound`, or with
+    /// [`ListEnd::Right`] the last one before it. Returns `None` unless that element is in the
+    /// cached block that covers `bound`.
+    #[inline]
+    pub(in crate::handles) fn read_cached_neighbor<R>(
+        &mut self,
+        part: CollectionPart,
+        bound: &[u8],
+        from: ListEnd,
+        visit: impl FnOnce(&[u8], &[u8]) -> R,
+    ) -> Option<R> {
+        if !self.reads_for_update() {
+            return None;
+        }
+        let key = self.inline_key(part, bound);
+        let (block, batch) = self.stored().cached_block(self.cx.queue(), self.id, &key)?;
+        let index = block.rank(bound).checked_sub(usize::from(from == ListEnd::Right))?;
+        let element = (index < block.element_count()).then(|| block.get(index))?;
+        let (prefix, zeros, _) = block.encoding_parameters();
+        let mut buffer = [0; MAX_BLOCK_ITEM_LENGTH];
+        let suffix = buffer.get_mut(..prefix.len() + element.middle.len() + zeros)?;
+        suffix[..prefix.len()].copy_from_slice(prefix);
+        suffix[prefix.len()..][..element.middle.len()].copy_from_slice(element.middle);
+        let result = visit(suffix, element.value);
+        batch.inspect(|batch| self.cx.add_commit_dependency(*batch));
+        Some(result)
     }
 
     /// Returns the number of elements, excluding expired ones.

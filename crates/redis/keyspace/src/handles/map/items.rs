@@ -140,7 +140,18 @@ impl MapView<'_, '_, '_, List> {
             MapSource::Blocks(cx, blocks) if !ranks.is_empty() => {
                 cx.work_budget().declare_element_reads(ranks.len() as u64)?;
                 let mut elements = blocks.elements::<List>(cx);
-                let cursor = blocks.cursor(&mut elements, CollectionPart::Items, &ranks, from)?;
+                let part = CollectionPart::Items;
+                let copy = |suffix: &[u8], value: &[u8]| {
+                    let suffix = <[u8; 8]>::try_from(suffix).ok()?;
+                    Some(ListItem { value: value.to_vec(), rank: ranks.start, suffix })
+                };
+                if let Some(item) =
+                    blocks.read_cached_end(&mut elements, part, &ranks, from, copy)?
+                {
+                    items.push(item.ok_or(MALFORMED)?);
+                    return cx.work_budget().record_element_reads(1).map(|()| items);
+                }
+                let cursor = blocks.cursor(&mut elements, part, &ranks, from)?;
                 let mut cursor = cursor.with_size_hint(ranks.len());
                 for rank in ranks_from(ranks, from) {
                     let element = cursor.next_buffered(&mut elements)?;

@@ -119,7 +119,17 @@ impl MapView<'_, '_, '_, SortedSet> {
             MapSource::Blocks(cx, blocks) => {
                 cx.work_budget().declare_element_reads(ranks.len() as u64)?;
                 let mut elements = blocks.elements::<SortedSet>(cx);
-                let cursor = blocks.cursor(&mut elements, CollectionPart::Scores, &ranks, from)?;
+                let part = CollectionPart::Scores;
+                let decode = |suffix: &[u8], _: &[u8]| {
+                    decode_score_suffix(suffix).map(|(score, member)| visit(member, score))
+                };
+                if let Some(decoded) =
+                    blocks.read_cached_end(&mut elements, part, &ranks, from, decode)?
+                {
+                    decoded.ok_or(MALFORMED)?;
+                    return cx.work_budget().record_element_reads(1);
+                }
+                let cursor = blocks.cursor(&mut elements, part, &ranks, from)?;
                 let mut cursor = cursor.with_size_hint(ranks.len());
                 for _ in ranks {
                     let entry = cursor

@@ -189,6 +189,30 @@ impl Blocks {
         elements.cache_end_positions(Some(bounds))
     }
 
+    /// Reads the element that a pop removes, without the allocations of a [cursor](Self::cursor).
+    /// `visit` receives its key suffix and value. Returns `None` unless `ranks` selects only the
+    /// outermost element at the end `from`, and that element's block is cached.
+    #[inline]
+    pub fn read_cached_end<R>(
+        &self,
+        elements: &mut Elements<'_, '_, '_>,
+        part: CollectionPart,
+        ranks: &Range<usize>,
+        from: ListEnd,
+        visit: impl FnOnce(&[u8], &[u8]) -> R,
+    ) -> Result<Option<R>, CommandError> {
+        if ranks.len() != 1 {
+            return Ok(None);
+        }
+        let Some((first, last)) = self.cached_bounds(elements)? else { return Ok(None) };
+        let bound = match from {
+            ListEnd::Left if ranks.start == 0 => first,
+            ListEnd::Right if last < u64::MAX && ranks.end == self.len(elements)? => last + 1,
+            _ => return Ok(None),
+        };
+        Ok(elements.read_cached_neighbor(part, &encode_position_suffix(bound), from, visit))
+    }
+
     /// Returns a cursor for reading the non-empty range `ranks` of a list or sorted set. `from`
     /// selects the end of the range at which to start. No search by rank is needed if that is also
     /// an end of the collection.
