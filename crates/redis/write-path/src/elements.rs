@@ -222,6 +222,12 @@ impl QueueState {
         self.elements.order.as_ref()?.collection_changes(self, id)
     }
 
+    /// Returns whether the part of a collection that contains `key` may have uncommitted changes.
+    /// Unlike [`changed_records`](QueueState::changed_records), this does not sort them.
+    pub fn may_have_changes_in_part(&mut self, id: CollectionId, key: &[u8]) -> bool {
+        self.change_index().is_some_and(|(order, _)| order.may_have_changes_in_part(id, key))
+    }
+
     /// Returns whether a batch is still open or in flight.
     #[inline]
     pub fn is_uncommitted(&self, number: BatchNumber) -> bool {

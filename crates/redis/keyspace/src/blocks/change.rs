@@ -1,7 +1,7 @@
 //! Adds, replaces or removes a collection element by staging the affected records in the open
 //! batch.
 
-use aryavarth::{DiskWaitPolicy, RangeEnd};
+use aryavarth::{DiskWaitPolicy, RangeEnd, WriteEffect};
 use aryavarth_types::blocks::{self, Block, BlockEdit, BlockItem, FillLevel, InsertionOrder};
 use aryavarth_types::elements::{
     CollectionId, CollectionPart, LIST_POSITION_GAP, decode_position_suffix, part_prefix, suffix,
@@ -12,6 +12,13 @@ use super::cached::rest_of_part;
 use super::{
     BlockReadError, CommittedElements, ElementBlockReader, ElementLocation, Record, Result, parse,
 };
+
+/// Minimum number of further removals for which several blocks are edited together.
+const MIN_BULK_REMOVALS: usize = 16;
+/// Number of records that a bulk removal edits before it stages them.
+const RECORDS_PER_PASS: usize = 16;
+/// Number of bytes after which a bulk removal stops, so that its caller can check the batch's size.
+const MAX_BULK_BYTES: u64 = 4 << 20;
 
 /// A modification of a single collection element.
 #[derive(Clone, Copy, Debug)]
@@ -52,6 +59,15 @@ enum RemainingWork {
     },
 }
 
+/// The result of one pass of a bulk removal.
+#[derive(Default)]
+struct RemovalPass {
+    /// Number of elements that were removed, or found to be missing.
+    removed: usize,
+    /// The key of a removed element for each block that has become nearly empty.
+    to_merge: Vec<Vec<u8>>,
+}
+
 fn stage_records(state: &mut QueueState, edit: &BlockEdit) {
     edit.records().operations().for_each(|it| state.stage_record(it.key, it.effect));
 }
@@ -80,8 +96,8 @@ impl CommittedElements<'_> {
 
     /// Like [`stage`](Self::stage), but can remove several elements while rewriting their block
     /// only once. `following` lists the key suffixes of further elements to remove from the same
-    /// part of the collection. They are removed in order, for as long as they are in the same block
-    /// as `key`. Returns the number of these additional removals.
+    /// part of the collection. They are removed in order, at least for as long as they ascend
+    /// within the block of `key`. Returns the number of these additional removals.
     pub fn stage_run(
         &self,
         state: &mut QueueState,
@@ -90,6 +106,10 @@ impl CommittedElements<'_> {
         following: &[&[u8]],
         edit: &mut BlockEdit,
     ) -> Result<usize> {
+        if following.len() >= MIN_BULK_REMOVALS && blocks::may_be_in_block(key) {
+            debug_assert!(change.value().is_none(), "only removals form runs");
+            return self.stage_bulk_removal(state, (id, key), following, edit);
+        }
         // Adding an element may split an existing block, even if the element itself is stored in a
         // separate record.
         let may_meet_block = match change {
@@ -130,6 +150,52 @@ impl CommittedElements<'_> {
             }
         }
         Ok(0)
+    }
+
+    /// Removes the element with `key`, and those in `following` for as long as their records are in
+    /// ascending order. Returns the number of removals from `following`.
+    ///
+    /// Each record is edited only once, and blocks are merged last. The search for the next record
+    /// therefore need not see the earlier edits, which saves sorting and caching them.
+    #[inline(never)]
+    fn stage_bulk_removal(
+        &self,
+        state: &mut QueueState,
+        (id, key): (CollectionId, &[u8]),
+        following: &[&[u8]],
+        edit: &mut BlockEdit,
+    ) -> Result<usize> {
+        let has_changes = state.may_have_changes_in_part(id, key);
+        let max_bytes = state.open_batch_size().1 + MAX_BULK_BYTES;
+        let mut removed = 0;
+        let mut last_edited = Vec::new();
+        let mut to_merge = Vec::new();
+        loop {
+            let first = if removed == 0 { suffix(key) } else { following[removed - 1] };
+            let suffixes = (first, &following[removed..]);
+            let changed = if has_changes { state.changed_records(id) } else { None };
+            let (pass, _) = self.read(changed, |reader| {
+                reader.remove_ascending(part_prefix(key), suffixes, &last_edited, edit)
+            })?;
+            for record in edit.records().operations().filter(|it| it.effect == WriteEffect::Remove)
+            {
+                self.prefetch_replaced_record(record.key);
+            }
+            stage_records(state, edit);
+            removed += pass.removed;
+            to_merge.extend(pass.to_merge);
+            if removed > following.len()
+                || edit.records().len() < RECORDS_PER_PASS
+                || state.open_batch_size().1 > max_bytes
+            {
+                break;
+            }
+            last_edited = edit.records().operation(RECORDS_PER_PASS - 1).key.to_vec();
+        }
+        for block in to_merge {
+            self.stage_merge(state, id, &block, edit);
+        }
+        Ok(removed - 1)
     }
 
     /// Tries to merge the block from which `key` was removed with a neighbour. Errors are ignored,
@@ -204,6 +270,54 @@ impl<'b> ElementBlockReader<'b> {
             }
         }
         Ok(RemainingWork::Nothing)
+    }
+
+    /// Removes the elements with the suffixes `first` and `following` from the part whose key prefix
+    /// is `part`, until [`RECORDS_PER_PASS`] records have been edited. Also stops at a record that
+    /// does not follow all edited ones, because this reader may see an outdated version of it.
+    /// `last_edited` is the key of the last record that earlier passes edited, or is empty.
+    fn remove_ascending(
+        &self,
+        part: &[u8],
+        (first, following): (&[u8], &[&[u8]]),
+        last_edited: &[u8],
+        edit: &mut BlockEdit,
+    ) -> Result<RemovalPass> {
+        let follows_edits = |edit: &BlockEdit, key: &[u8]| match edit.records().len() {
+            0 => key > last_edited,
+            count => key > edit.records().operation(count - 1).key,
+        };
+        edit.clear();
+        let mut pass = RemovalPass::default();
+        let mut key = [part, first].concat();
+        while edit.records().len() < RECORDS_PER_PASS && blocks::may_be_in_block(&key) {
+            match self.locate(&key)? {
+                ElementLocation::Block(record) => {
+                    let edited = edit.records().len();
+                    let rest = &following[pass.removed..];
+                    let outcome = self.content(&record, |own, bytes| {
+                        edit.truncate(edited);
+                        if !follows_edits(edit, own) {
+                            return Ok(None);
+                        }
+                        Ok(Some(edit.remove((own, parse(bytes)?), suffix(&key), rest)))
+                    })?;
+                    let Some((additional, fill)) = outcome else { break };
+                    pass.removed += additional;
+                    if fill == FillLevel::Low {
+                        pass.to_merge.push(key.clone());
+                    }
+                }
+                ElementLocation::Single(_) if !follows_edits(edit, &key) => break,
+                ElementLocation::Single(_) => edit.remove_standalone(&key),
+                ElementLocation::Removed(_) | ElementLocation::Behind(_) => {}
+            }
+            pass.removed += 1;
+            let Some(next) = following.get(pass.removed - 1) else { break };
+            key.truncate(part.len());
+            key.extend_from_slice(next);
+        }
+        Ok(pass)
     }
 
     /// Merges the block from which `key` was just removed with a neighbouring block, if both are

@@ -70,9 +70,13 @@ impl<'s> BufferedElement<'s> {
         let middle = self.part((self.span.middle, self.span.value));
         let shared = suffix(start);
         let own = if start.is_empty() { suffix(middle) } else { middle };
-        let byte = |at: usize| shared.get(at).or_else(|| own.get(at - shared.len())).copied();
+        let prepend = |head: u64, byte: &u8| (head >> 8) | (u64::from(*byte) << 56);
+        let head = match own.first_chunk() {
+            Some(bytes) => u64::from_be_bytes(*bytes),
+            None => own.iter().rfold(0, prepend),
+        };
         let length = shared.len() + own.len() + usize::from(self.span.zeros);
-        (std::array::from_fn(|at| byte(at).unwrap_or(0)), length)
+        (shared.iter().rfold(head, prepend).to_be_bytes(), length)
     }
 
     /// Returns the encoded position of a list item, or `None` if its key is malformed.

@@ -80,7 +80,7 @@ impl Subject {
         self.model.extend(value.map(|value| (key, value)));
     }
 
-    /// Removes the first element in `keys`, and continues through `keys` for as long as the
+    /// Removes the first element in `keys`, and continues through `keys` at least while the
     /// elements are in the same block. Returns the number of removed elements.
     fn remove_run(&mut self, keys: &[Vec<u8>]) -> usize {
         let Some((first, rest)) = keys.split_first() else { return 0 };
@@ -202,7 +202,8 @@ fn run(seed: u64) {
             if random.u8(..20) == 0 {
                 let from = key(random);
                 let later = subject.model.range::<Vec<u8>, _>(&from..).map(|it| it.0.clone());
-                let mut keys: Vec<Vec<u8>> = later.take(12).collect();
+                let mut keys: Vec<Vec<u8>> =
+                    later.take(if step % 4 == 0 { 40 } else { 12 }).collect();
                 keys.retain(|it| it.starts_with(part_prefix(&from)) && random.u8(..4) > 0);
                 if random.u8(..4) == 0 {
                     random.shuffle(&mut keys);
@@ -260,6 +261,31 @@ fn sorted_removals_edit_each_block_once() {
         removed += subject.remove_run(&keys[removed..]);
     }
     assert_eq!(removed, keys.len());
+}
+
+#[test]
+fn a_bulk_removal_spans_blocks_but_never_edits_one_twice() {
+    for is_committed in [false, true] {
+        let mut subject = Subject::new();
+        let id = subject.id;
+        let key = |number: u64| id.element_key(CollectionPart::Items, &number.to_be_bytes());
+        for number in 0..400 {
+            subject.change(key(number), Some(vec![0; if number % 50 == 0 { 300 } else { 60 }]));
+        }
+        if is_committed {
+            subject.commit();
+        }
+        // The last element is in a block that has been edited by the time it is reached.
+        let keys: Vec<Vec<u8>> = (0..400).step_by(2).chain([3]).map(key).collect();
+        assert_eq!(subject.remove_run(&keys), 200);
+        subject.commit();
+        let mut buffer = ElementBuffer::default();
+        let [from, to] = [0, 400].map(key);
+        CommittedElements::latest(&subject.elements)
+            .read(None, |reader| reader.scan((&from, &to), RangeEnd::Start, 400, &mut buffer))
+            .unwrap();
+        assert!(buffer.iter().map(BufferedElement::key).eq((1..400).step_by(2).map(key)));
+    }
 }
 
 #[test]

@@ -48,6 +48,16 @@ impl BlockEdit {
         &self.records
     }
 
+    /// Discards all records except the first `count`.
+    pub fn truncate(&mut self, count: usize) {
+        self.records.truncate(count);
+    }
+
+    /// Removes an element that is stored in a record of its own.
+    pub fn remove_standalone(&mut self, key: &[u8]) {
+        self.records.remove(key);
+    }
+
     /// Creates a block at `key` that contains only `item`.
     pub fn create(&mut self, key: &[u8], item: BlockItem<'_>) {
         self.write(key, &[item], usize::MAX);

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use aryavarth::{Operation, ValueTag, WriteBatch, WriteEffect};
-use aryavarth_types::elements::CollectionId;
+use aryavarth_types::elements::{CollectionId, part_prefix};
 use smallvec::SmallVec;
 
 use super::{ById, KEYSPACE};
@@ -37,6 +37,8 @@ struct Collection {
     sorted: usize,
     /// Upper bound on the number of elements in any record in `set`.
     widest: u64,
+    /// The parts of the collection that may have changes, as a union of [`part_bit`]s.
+    parts: u64,
 }
 
 #[derive(Debug)]
@@ -52,6 +54,11 @@ fn elements(effect: WriteEffect<'_>) -> u64 {
         WriteEffect::Set { value: [count, ..], tag: ValueTag::BLOCK, .. } => (*count).into(),
         effect => (effect != WriteEffect::Remove).into(),
     }
+}
+
+/// Returns a bit that stands for the part of a collection that contains `key`.
+fn part_bit(key: &[u8]) -> u64 {
+    part_prefix(key).last().map_or(0, |part| 1_u64.rotate_left(u32::from(*part)))
 }
 
 impl Collection {
@@ -84,6 +91,7 @@ impl SortedChangeIndex {
         let Some(id) = CollectionId::from_element_key(key) else { return };
         let collection = self.0.entry(id).or_default();
         collection.widest = elements(effect).max(collection.widest);
+        collection.parts |= part_bit(key);
         if collection.places.last().is_none_or(|last| *last < position) {
             collection.places.push(position);
         } else if collection.places.get(collection.sorted).is_none_or(|first| position < *first)
@@ -109,6 +117,10 @@ impl SortedChangeIndex {
             collection.sorted += 1;
         }
         true
+    }
+
+    pub fn may_have_changes_in_part(&self, id: CollectionId, key: &[u8]) -> bool {
+        self.0.get(&id).is_some_and(|collection| collection.parts & part_bit(key) != 0)
     }
 
     /// Clears the index, retaining a small capacity for the next batch.

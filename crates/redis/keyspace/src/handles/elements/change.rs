@@ -27,11 +27,17 @@ impl Elements<'_, '_, '_> {
         if elements.len() < MANY_CHANGES {
             return Ok(0);
         }
-        let mut short = elements
-            .map(|(suffix, value)| (self.id.element_key(part, suffix), value))
-            .filter(|(key, value)| blocks::belongs_in_block(key, value));
+        let mut key = self.key(part, &[]);
+        let prefix_length = key.len();
+        let mut short = elements.filter(|(suffix, value)| {
+            key.truncate(prefix_length);
+            key.extend_from_slice(suffix);
+            blocks::belongs_in_block(&key, value)
+        });
         let Some((first, value)) = short.next() else { return Ok(0) };
-        let (count, last) = short.fold((1, first.clone()), |(count, _), (key, _)| (count + 1, key));
+        let (count, last) = short.fold((1, first), |(count, _), (suffix, _)| (count + 1, suffix));
+        let first = self.key(part, first);
+        let last = self.key(part, last);
         let records = self
             .cx
             .data()
@@ -86,7 +92,7 @@ impl Elements<'_, '_, '_> {
     }
 
     /// Changes one element. If the change is a removal, this also removes the elements listed in
-    /// `following`, for as long as they are in the same block. Returns the number of these
+    /// `following`, at least for as long as they are in the same block. Returns the number of these
     /// additional removals.
     fn change_run(
         &mut self,

@@ -19,7 +19,7 @@ use crate::handles::elements::Elements;
 
 /// Maximum number of elements to remove in one step. This bounds the memory for the temporary list
 /// of their keys.
-const REMOVALS_PER_STEP: usize = 1024;
+const REMOVALS_PER_STEP: usize = 16 * 1024;
 
 /// Whether a write adds, replaces or removes an element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,9 +112,22 @@ impl<'w> ElementWrites<'w> {
 
     /// Sorts the writes into key order, so that those to the same block are consecutive.
     pub fn sort(&mut self) {
-        self.writes.sort_unstable_by(|one, other| {
-            one.part.cmp(&other.part).then_with(|| compare_suffixes(&one.suffix, &other.suffix))
-        });
+        // Move the later parts to the back without reordering them. After a range has been removed
+        // from a sorted set, they are in order already, so only the names take time to sort.
+        let writes = self.writes.as_mut_slice();
+        let mut boundary = writes.len();
+        for index in (0..writes.len()).rev() {
+            if writes[index].part > CollectionPart::Names {
+                boundary -= 1;
+                writes.swap(index, boundary);
+            }
+        }
+        let (names, others) = writes.split_at_mut(boundary);
+        for group in [names, others] {
+            group.sort_unstable_by(|one, other| {
+                one.part.cmp(&other.part).then_with(|| compare_suffixes(&one.suffix, &other.suffix))
+            });
+        }
     }
 
     /// Returns whether these writes fit into one batch. `key` and `id` identify the collection. A
