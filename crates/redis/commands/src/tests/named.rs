@@ -78,3 +78,23 @@ fn fields_that_lose_their_deadlines_precede_new_fields() {
         assert!(client.run(&["HKEYS", "h"]).ends_with("$1\r\n7\r\n$1\r\nb\r\n$1\r\na\r\n"));
     });
 }
+
+#[test]
+fn zadd_applies_the_scores_of_a_repeated_member_in_order() {
+    with_client(|client, _| {
+        for (key, length) in [("packed", 1), ("blocks", 9000)] {
+            client.run(&["ZADD", key, "0", &"x".repeat(length), "1", "a"]);
+            let mut count = |words: &[&str]| {
+                client.run(words).trim_matches(|it: char| !it.is_ascii_digit()).to_owned()
+            };
+            assert_eq!(count(&["ZADD", key, "2", "b", "5", "a", "3", "b", "1", "a"]), "1");
+            assert_eq!(count(&["ZADD", key, "GT", "CH", "9", "c", "8", "c"]), "1");
+            assert_eq!(count(&["ZADD", key, "NX", "6", "d", "7", "d"]), "1");
+            for score in ["1", "3", "6", "9"] {
+                assert_eq!(count(&["ZCOUNT", key, score, score]), "1");
+            }
+            assert_eq!(count(&["ZCOUNT", key, "0", "10"]), "5");
+            assert_eq!(count(&["ZCARD", key]), "5");
+        }
+    });
+}

@@ -305,9 +305,12 @@ impl PendingChanges {
             let is_representative = !matches!(C::TYPE, ValueType::Hash)
                 || writes.len() >= remainder::MIN_REMOVALS_FOR_REWRITE;
             if is_representative
-                && remainder::should_rewrite(cx.data(), kept, removed, || {
-                    writes.mean_element_size()
-                })
+                && remainder::is_disk_space_low(cx.data())
+                && remainder::is_rewrite_cheaper_than_delete(
+                    kept,
+                    removed,
+                    writes.mean_element_size(),
+                )
             {
                 return Ok(WriteOutcome::NeedsRewrite);
             }
