@@ -81,6 +81,9 @@ pub struct Segments {
     referenced_slots: Mutex<BTreeMap<SegmentId, SegmentSlot>>,
     free: Arc<Mutex<FreeSlots>>,
     registry: Mutex<SegmentRegistry>,
+    /// The segments that the manifest on disk lists. Lookups use this copy because the registry
+    /// stays locked while files are synced. It changes only while the registry is locked.
+    listed: Mutex<BTreeMap<SegmentId, Arc<Segment>>>,
     next_sequence: AtomicU64,
     applied: AtomicU64,
     retirements: AtomicU64,
@@ -124,6 +127,7 @@ impl Segments {
                 has_compression: manifest.has_compression,
                 keyspaces: manifest.keyspaces.clone(),
             }),
+            listed: Mutex::default(),
             next_sequence: AtomicU64::new(manifest.next_sequence.0),
             applied: AtomicU64::new(0),
             retirements: AtomicU64::new(0),
@@ -132,6 +136,10 @@ impl Segments {
 
     fn registry(&self) -> MutexGuard<'_, SegmentRegistry> {
         self.registry.lock().expect("no panic while the registry is held")
+    }
+
+    fn listed(&self) -> MutexGuard<'_, BTreeMap<SegmentId, Arc<Segment>>> {
+        self.listed.lock().expect("no panic while held")
     }
 
     /// Returns a counter that increases whenever segments are removed. While it is unchanged, all
@@ -146,13 +154,13 @@ impl Segments {
     }
 
     pub fn get_by_id(&self, id: SegmentId) -> Option<Arc<Segment>> {
-        self.registry().by_id.get(&id).cloned()
+        self.listed().get(&id).cloned()
     }
 
     /// Returns the oldest segment whose ID is at least `id`.
     #[cfg(feature = "server")]
     pub fn first_segment_at_or_after(&self, id: SegmentId) -> Option<Arc<Segment>> {
-        self.registry().by_id.range(id..).next().map(|(_, segment)| Arc::clone(segment))
+        self.listed().range(id..).next().map(|(_, segment)| Arc::clone(segment))
     }
 
     /// Looks up a segment by ID without taking a lock. Only finds segments whose values may be
@@ -196,7 +204,7 @@ impl Segments {
 
     /// Returns all segments, sorted by ID.
     pub fn all(&self) -> Vec<Arc<Segment>> {
-        self.registry().by_id.values().cloned().collect()
+        self.listed().values().cloned().collect()
     }
 
     /// Compares the size of the log with the memory budget, and resizes the record cache
@@ -259,6 +267,7 @@ impl Segments {
         self.table.put(slot, Some(Arc::clone(&segment)));
         let mut registry = self.registry();
         registry.by_id.insert(entry.id, Arc::clone(&segment));
+        self.listed().insert(entry.id, Arc::clone(&segment));
         assert!(registry.next_segment > entry.id, "the manifest is above every id");
         Ok(segment)
     }
@@ -355,6 +364,7 @@ impl Segments {
                 registry.by_id.extend(victims.iter().map(|v| (v.id, Arc::clone(v))));
                 return Err(error);
             }
+            self.listed().retain(|id, _| registry.by_id.contains_key(id));
         }
         for victim in victims {
             if !self.snapshots.retain_segment_if_needed(victim) {
@@ -393,5 +403,29 @@ impl Segments {
             self.table.put(slot, None);
             self.free.lock().expect("no panic while held").returned.push(slot);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::{Arc, mpsc};
+    use std::time::Duration;
+
+    use crate::disk::sim::SimDisk;
+    use crate::options::{Maintenance, Options};
+    use crate::store::KvStore;
+
+    #[test]
+    fn a_write_that_extends_the_log_does_not_wait_for_the_manifest() {
+        let options = Options::tiny_for_tests().maintenance(Maintenance::Manual);
+        let options = options.segment_size(1 << 20).disk(Arc::new(SimDisk::new()));
+        let store = KvStore::open_with("/store", options).unwrap();
+        store.set("first", "value").unwrap();
+        let (sender, receiver) = mpsc::channel();
+        std::thread::scope(|scope| {
+            let _saving_manifest = store.contents().segments.registry();
+            scope.spawn(|| sender.send(store.set("long", vec![1_u8; 200 << 10]).is_ok()));
+            assert_eq!(receiver.recv_timeout(Duration::from_secs(30)), Ok(true));
+        });
     }
 }

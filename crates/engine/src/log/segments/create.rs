@@ -131,12 +131,12 @@ impl Segments {
     /// Computes how much disk space to reserve for each purpose once the log has grown by
     /// `growth_bytes` bytes.
     pub fn reserve_quotas(&self, growth_bytes: u64) -> ReserveQuotas {
-        let registry = self.registry();
+        let listed = self.listed();
         let mut log = 0;
         let mut stale = 0;
         let mut tombstones: u64 = 0;
         let mut unapplied = 0;
-        for segment in registry.by_id.values() {
+        for segment in listed.values() {
             let usage = segment.usage();
             log += segment.total_record_bytes();
             stale += usage.stale;
@@ -149,7 +149,7 @@ impl Segments {
         ReserveQuotas::for_log(
             log + growth_bytes,
             garbage,
-            registry.by_id.len() as u64,
+            listed.len() as u64,
             self.typical_segment_size(),
         )
         .with_unsettled_bytes(unapplied)
@@ -188,6 +188,7 @@ impl Segments {
         match made {
             Ok(segment) => {
                 self.table.put(slot, Some(Arc::clone(&segment)));
+                self.listed().insert(entry.id, Arc::clone(&segment));
                 Ok(segment)
             }
             Err(error) => {
