@@ -27,13 +27,15 @@ use crate::index::HashSeed;
 use crate::limits::MAX_LIVE_SEGMENTS;
 use crate::log::credit::WriteCredit;
 use crate::log::memory_budget::MemoryBudget;
-use crate::log::reserve::DiskReserve;
+use crate::log::reserve::{DiskFullness, DiskReserve};
 use crate::log::sections::{self, SectionOf};
 use crate::log::segment::Segment;
 use crate::manifest::{Manifest, SegmentEntry, SegmentState};
 use crate::names::StorePaths;
-use crate::options::{Options, StoreAccess};
-use crate::reclaim::{Guard, RcuCell, defer, pin, wait_for_slow_readers};
+use crate::options::{Maintenance, Options, StoreAccess};
+use crate::reclaim::{
+    Guard, RcuCell, defer, is_pinned, pin, wait_for_readers, wait_for_slow_readers,
+};
 use crate::record::{ChecksumSalt, ValuePointer};
 use crate::snapshots::Snapshots;
 
@@ -72,6 +74,7 @@ pub struct Segments {
     /// The function that maps keys to sections, if section indexes are enabled.
     pub section_of: OnceLock<SectionOf>,
     segment_size: u64,
+    maintenance: Maintenance,
     /// An additional cap on segment length, in bytes. See [`size_limit`](Segments::size_limit).
     size_limit: AtomicU64,
     table: Arc<SegmentSlotTable>,
@@ -106,6 +109,7 @@ impl Segments {
             memory: Arc::new(MemoryBudget::new(options.memory_budget)),
             section_of: OnceLock::new(),
             segment_size: options.segment_size,
+            maintenance: options.maintenance,
             size_limit: AtomicU64::new(u64::MAX),
             disk,
             names: paths.clone(),
@@ -273,7 +277,6 @@ impl Segments {
     }
 
     fn take_slot(&self) -> Result<SegmentSlot> {
-        self.release_retired_segments();
         let slot = self.free.lock().expect("no panic while held").take();
         slot.ok_or_else(|| Error::DiskFull { path: self.names.folder().to_owned() })
     }
@@ -394,14 +397,29 @@ impl Segments {
         defer(&pin(), move || free.lock().expect("no panic while held").left.push(slot));
     }
 
+    /// Returns whether deleted files should be closed by maintenance work instead of by any thread.
+    /// On a nearly full disk, it is more important to get their space back without delay.
+    fn closes_files_in_background(&self) -> bool {
+        self.maintenance == Maintenance::Background
+            && self.reserve.fullness() == DiskFullness::Ample
+    }
+
     /// Frees the removed segments that no reader can reach any more, which also releases the disk
     /// space of their files.
     pub fn release_retired_segments(&self) {
         let left = std::mem::take(&mut self.free.lock().expect("no panic while held").left);
+        let mut released = Vec::new();
         for slot in left {
+            released.extend(self.table.get(slot, &pin()).cloned());
             self.change_referenced(|slots| slots.retain(|_, referenced| *referenced != slot));
             self.table.put(slot, None);
             self.free.lock().expect("no panic while held").returned.push(slot);
+        }
+        // Closing a deleted file blocks while the file system frees its pages and blocks. The
+        // table's references are dropped by whichever thread next collects deferred work, which is
+        // usually one that serves requests, so keep the files open until that has happened.
+        if !released.is_empty() && !is_pinned() && self.closes_files_in_background() {
+            wait_for_readers();
         }
     }
 }

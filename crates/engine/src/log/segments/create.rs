@@ -162,6 +162,10 @@ impl Segments {
         capacity: u64,
         born: Sequence,
     ) -> Result<Arc<Segment>> {
+        // Writers may be waiting for a new log segment, so it should not be delayed by other files.
+        if role == SegmentRole::Survivors || !self.closes_files_in_background() {
+            self.release_retired_segments();
+        }
         let mut registry = self.registry();
         // Check the fence under the lock, because the store may have been closed and then opened by
         // another process.
