@@ -22,6 +22,7 @@ use super::segment::{CacheAdmission, PAGE};
 use crate::disk::DirectRead;
 use crate::ids::{Location, SegmentId};
 use crate::log::{Segment, Segments, read_ahead};
+use crate::manifest::SegmentRole;
 use crate::reclaim::{Guard, pin};
 
 /// Maximum number of cache misses that a thread records. Any others are recorded when the read is
@@ -238,8 +239,8 @@ impl CacheMisses {
     }
 
     /// Loads records into the record cache with concurrent direct reads, which take less than half
-    /// the CPU time of reads through the page cache. Records that are large or could not be read
-    /// are not loaded, and stay in their lists of cache misses.
+    /// the CPU time of reads through the page cache. Records that are large, unreadable or in an
+    /// open log segment are not loaded, and stay in their lists of cache misses.
     pub(crate) fn fetch_with_direct_io<'m>(
         all: impl IntoIterator<Item = &'m mut CacheMisses>,
         segments: &Segments,
@@ -247,9 +248,12 @@ impl CacheMisses {
         let guard = pin();
         let mut all = all.into_iter().collect::<Vec<_>>();
         let misses = all.iter_mut().flat_map(|misses| &mut misses.0);
+        // Appending to a file can wait for all its direct reads, as it does on ext4.
+        let is_log_tail = |it: &Segment| it.role == SegmentRole::Log && !it.is_sealed();
         let start = |miss: &'_ Miss| {
-            let segment =
-                miss.segment(segments, &guard).filter(|_| miss.need == FetchScope::Record)?;
+            let segment = miss
+                .segment(segments, &guard)
+                .filter(|it| miss.need == FetchScope::Record && !is_log_tail(it))?;
             Some((segment, segment.speculative_read_request(&guard, miss.location.offset())))
         };
         let mut wanted: Vec<_> = misses.filter_map(|miss| Some((start(miss)?, miss))).collect();

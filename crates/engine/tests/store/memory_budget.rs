@@ -214,6 +214,21 @@ fn one_direct_fetch_serves_several_requests_and_leaves_long_records() {
 }
 
 #[test]
+fn the_segment_that_receives_writes_is_not_read_directly() {
+    let (disk, store) = cold_store(BUDGET);
+    store.set("long", vec![1; 12 << 20]).unwrap();
+    store.set("newest", "value").unwrap();
+    store.set_memory_budget(6 << 20);
+    disk.evict_pages();
+    assert!(DiskWaitPolicy::Refused.run_with_policy(|| store.get("newest")).is_err());
+    let mut misses = CacheMisses::take();
+    store.fetch_with_direct_io([&mut misses]);
+    assert!(misses.is_single_record());
+    store.fetch_missed_records(misses);
+    assert!(DiskWaitPolicy::Refused.run_with_policy(|| store.get("newest")).is_ok());
+}
+
+#[test]
 fn one_fetch_reads_a_hundred_scattered_records_directly() {
     let (disk, store) = cold_store(BUDGET);
     store.set("long", vec![1; 12 << 20]).unwrap();
