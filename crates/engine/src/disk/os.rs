@@ -39,6 +39,7 @@ mod direct;
 mod directories;
 mod file;
 mod heap;
+mod residency;
 
 pub use cpu_throttle::CpuThrottle;
 pub use direct::DirectFile;

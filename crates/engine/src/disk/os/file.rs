@@ -14,12 +14,15 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
+use std::time::Instant;
 
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
 use super::direct::{DirectFile, LazyDirectFile};
-use super::{explain_symlink_error, give_to_owner, store_file_options, store_file_options_with};
+use super::{
+    explain_symlink_error, give_to_owner, residency, store_file_options, store_file_options_with,
+};
 use crate::disk::map::Mapping;
 use crate::disk::{Access, DiskFile};
 
@@ -242,7 +245,11 @@ impl DiskFile for OsFile {
 
     fn is_resident(&self, offset: u64, length: usize) -> bool {
         match (&self.mapping, self.range(offset, length)) {
-            (Some(mapping), Some(start)) => mapping.is_resident(start, length),
+            (Some(mapping), Some(start)) => {
+                let address = mapping.slice(start, 0).as_ptr().addr();
+                let ask_system = || mapping.is_resident(start, length);
+                residency::is_resident(address, length, Instant::now(), ask_system)
+            }
             // Residency is unknown without a mapping, so assume that any valid range is resident.
             (_, start) => start.is_some(),
         }
