@@ -75,7 +75,8 @@ pub(super) fn evaluate(
             if let ConnectionAction::Retry(wait) | ConnectionAction::Blocked(wait) = flow {
                 if wait == WaitCondition::Disk {
                     let next = (number + 1..ahead.len()).map(|number| ahead.args(number, rest));
-                    fetch::prefetch_pipeline(turn.access.reader(), next);
+                    fetch::prefetch_pipeline(turn.access.reader(), next.clone());
+                    prefetch::queue_element_fetches(&turn.access, next.filter_map(named_element));
                     fetches.add(
                         connection.client().id(),
                         turn.take_cache_misses(&mut connection.session),

@@ -108,6 +108,16 @@ fn workers_never_wait_for_the_disk() {
     }
 }
 
+#[test]
+fn the_elements_of_a_pipeline_are_fetched_together() {
+    let mut cold = Cold::start();
+    let lines: Vec<_> = (20..32).map(|number| format!("HGET hash:1 field:{number}")).collect();
+    let waits = |cold: &Cold| cold.machine.server().stats.server_totals().disk_waits;
+    let before = waits(&cold);
+    cold.send_cold(&lines.iter().map(String::as_str).collect::<Vec<_>>());
+    assert!(waits(&cold) - before <= 3);
+}
+
 /// With a 6 MB memory budget, single-record reads bypass the page cache and share a fetch thread.
 #[test]
 fn many_clients_get_their_own_values_from_shared_fetches() {
