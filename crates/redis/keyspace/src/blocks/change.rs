@@ -284,7 +284,7 @@ impl<'b> ElementBlockReader<'b> {
         Ok(RemainingWork::Nothing)
     }
 
-    /// Removes the elements with the suffixes `first` and `following` from the part whose key prefix
+    /// Removes the elements with suffixes `first` and `following` from the part whose key prefix
     /// is `part`, until [`RECORDS_PER_PASS`] records have been edited. Also stops at a record that
     /// does not follow all edited ones, because this reader may see an outdated version of it.
     /// `last_edited` is the key of the last record that earlier passes edited, or is empty.

@@ -256,8 +256,8 @@ impl<'s> Elements<'_, '_, 's> {
         Ok(taken.filter(|_| exists))
     }
 
-    /// Calls `visit` with the key suffix and value of the first element at or after `bound`, or with
-    /// [`ListEnd::Right`] the last one before it. Returns `None` unless that element is in the
+    /// Calls `visit` with the key suffix and value of the first element at or after `bound`, or
+    /// with [`ListEnd::Right`] the last one before it. Returns `None` unless that element is in the
     /// cached block that covers `bound`.
     #[inline]
     pub(in crate::handles) fn read_cached_neighbor<R>(
