@@ -135,9 +135,13 @@ impl<'a> Block<'a> {
     /// must be started.
     pub(in crate::stream) fn piece_has_room(&self, fields: &[&[u8]]) -> bool {
         let (names, entries) = self.sections();
-        let step = if self.has_names(fields) { 2 } else { 1 };
-        let texts = fields.iter().rev().step_by(step).map(|text| text.len() + ITEM_OVERHEAD);
-        entries.len() + texts.sum::<usize>() + ENTRY_OVERHEAD <= capacity(names)
+        let fits = |step: usize| {
+            let texts = fields.iter().rev().step_by(step).map(|text| text.len() + ITEM_OVERHEAD);
+            entries.len() + texts.sum::<usize>() + ENTRY_OVERHEAD <= capacity(names)
+        };
+        // An entry omits its names if the piece has the same ones. Comparing them is necessary only
+        // if the values alone would fit, but the values with their names would not.
+        fits(2) && (fits(1) || self.has_names(fields))
     }
 
     /// Creates an empty piece that continues the block after this one.
