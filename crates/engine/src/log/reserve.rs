@@ -278,7 +278,7 @@ struct RoomRequest {
 }
 
 /// A period during which writes wait because a full disk holds much garbage. It is forgotten as soon
-/// as compaction has noticeably reduced the garbage.
+/// as compaction has noticeably reduced the garbage, or the disk has room again.
 #[derive(Clone, Copy, Debug)]
 struct GarbageWait {
     /// The most bytes of garbage that were measured during this period.
@@ -563,6 +563,10 @@ impl DiskReserve {
         let room = AvailableSpace { shares, spare: held.saturating_add(free) };
         let mut last_check = self.last_check();
         last_check.room = Some(room);
+        // A quota can reject writes although the file system reports free space.
+        if fullness < DiskFullness::Tight && refused == 0 {
+            last_check.garbage_wait = None;
+        }
         last_check.garbage_wait =
             last_check.garbage_wait.filter(|wait| shares.garbage + margin > wait.peak_garbage).map(
                 |wait| GarbageWait { peak_garbage: wait.peak_garbage.max(shares.garbage), ..wait },
@@ -673,12 +677,20 @@ mod tests {
             reserve.refresh_fullness();
             reserve.should_wait_for_compaction()
         };
+        disk.fill();
         assert!(!waits_with_garbage(20));
         assert!(waits_with_garbage(50));
         disk.advance_clocks(GARBAGE_TIMEOUT);
         assert!(!waits_with_garbage(50));
         assert!(!waits_with_garbage(70));
         assert!(waits_with_garbage(60));
+
+        disk.advance_clocks(GARBAGE_TIMEOUT);
+        assert!(!waits_with_garbage(60));
+        disk.set_capacity(1 << 30);
+        reserve.refresh_fullness();
+        disk.fill();
+        assert!(waits_with_garbage(60), "an expired wait does not apply to the next full disk");
     }
 
     #[test]
