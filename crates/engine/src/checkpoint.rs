@@ -27,6 +27,8 @@
 //!  +------------------------------------------------------------------------------------+
 //! ```
 //!
+//! The store id is XORed with the hash seed, so that tags are never used with another seed.
+//!
 //! The first tables belong to the default keyspace. If that keyspace has been cleared, it also
 //! appears in the keyspace list, without tables. An ordered keyspace stores the [`leaves`] of its
 //! tree instead of tables. The list ends with two optional blocks that use reserved keyspace

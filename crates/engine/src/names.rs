@@ -37,9 +37,13 @@ pub const SECTION_INDEX_MAGIC: [u8; 8] = *b"ARYAIDX\x01";
 /// Format version of segments.
 pub const SEGMENT_VERSION: u32 = 1;
 /// Format version of checkpoints. Lower versions have the same layout.
-pub const CHECKPOINT_VERSION: u32 = 4;
+pub const CHECKPOINT_VERSION: u32 = 5;
+/// The first checkpoint version whose tags were computed with the current hash function.
+pub const SIPHASH_CHECKPOINT_VERSION: u32 = 5;
 /// Format version of manifests. Lower versions have the same layout, and no flags.
-pub const MANIFEST_VERSION: u16 = 10;
+pub const MANIFEST_VERSION: u16 = 11;
+/// The first manifest version whose hash seed cannot have been derived from scan cursors.
+pub const SECRET_SEED_MANIFEST_VERSION: u16 = 11;
 /// A legacy manifest version that has no flags, but is read as if the compression flag were set.
 pub const COMPRESSED_MANIFEST_VERSION: u16 = 7;
 

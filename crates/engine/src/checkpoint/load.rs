@@ -12,7 +12,7 @@ use crate::index::{DisplacedEntry, HashIndexEntry, HashSeed, Index, KeyHash, Tab
 use crate::keyspaces::catalog::KeyspaceKind;
 use crate::keyspaces::key_index::KeyIndex;
 use crate::keyspaces::{KeyspaceState, Keyspaces};
-use crate::names::{CHECKPOINT_MAGIC, CHECKPOINT_VERSION, StorePaths};
+use crate::names::{CHECKPOINT_MAGIC, CHECKPOINT_VERSION, SIPHASH_CHECKPOINT_VERSION, StorePaths};
 use crate::reclaim::pin;
 use crate::record::{u32_at, u64_at};
 
@@ -48,6 +48,8 @@ pub struct Checkpoint {
     pub segments: Vec<CheckpointedSegment>,
     /// A lower bound on the sequence number of the next write.
     pub next_sequence: Sequence,
+    /// Whether the tags come from an earlier hash function, so that each key must be hashed again.
+    pub has_obsolete_tags: bool,
 }
 
 impl Checkpoint {
@@ -56,7 +58,12 @@ impl Checkpoint {
     /// # Errors
     /// Returns [`Error::Corrupt`], [`Error::NewerFormat`] or [`Error::Io`] if the checkpoint is
     /// unusable. The store can always be opened without it.
-    pub fn load(disk: &dyn Disk, paths: &StorePaths, store_id: u64) -> Result<Option<Checkpoint>> {
+    pub fn load(
+        disk: &dyn Disk,
+        paths: &StorePaths,
+        store_id: u64,
+        seed: HashSeed,
+    ) -> Result<Option<Checkpoint>> {
         let path = paths.checkpoint_path();
         let file = match disk.open(&path, Access::ReadOnly) {
             Ok(file) => file,
@@ -65,10 +72,12 @@ impl Checkpoint {
         };
         let reader = CheckpointReader { file: &*file, path: &path, length: file.length() };
         let header = reader.read_bytes(0, HEADER_LENGTH)?;
-        if header[..8] != CHECKPOINT_MAGIC || u64_at(&header, 16) != store_id {
+        let version = u32_at(&header, 8);
+        let has_obsolete_tags = version < SIPHASH_CHECKPOINT_VERSION;
+        let owner = if has_obsolete_tags { store_id } else { store_id ^ seed.0 };
+        if header[..8] != CHECKPOINT_MAGIC || u64_at(&header, 16) != owner {
             return Err(reader.corruption_error(0, "this is not a checkpoint of this store"));
         }
-        let version = u32_at(&header, 8);
         if version > CHECKPOINT_VERSION {
             return Err(Error::NewerFormat { path, version });
         }
@@ -82,12 +91,21 @@ impl Checkpoint {
             return Err(reader.corruption_error(0, "a part of the file could not be read"));
         }
         let next_sequence = Sequence(u64_at(&header, 24));
-        Ok(Some(Checkpoint { file, indexes, displaced, removals, segments, next_sequence }))
+        Ok(Some(Checkpoint {
+            file,
+            indexes,
+            displaced,
+            removals,
+            segments,
+            next_sequence,
+            has_obsolete_tags,
+        }))
     }
 
     /// Populates the empty keyspace indexes from the checkpoint. `places` maps a segment ID to its
     /// current slot and end offset. Entries that point into removed segments are skipped, because
-    /// their records have been superseded or copied.
+    /// their records have been superseded or copied. If the tags are obsolete, the hash indexes
+    /// stay empty, and the locations that belong in them are added to `unhashed`.
     ///
     /// Returns the locations of the records that the checkpoint covers, but whose keyspace has been
     /// cleared or dropped since it was written.
@@ -100,6 +118,7 @@ impl Checkpoint {
         (keyspaces, seed): (&Keyspaces, HashSeed),
         places: impl Fn(SegmentId) -> Option<(SegmentSlot, u64)>,
         path: &Path,
+        unhashed: &mut Vec<(KeyspaceNumber, Vec<Location>)>,
     ) -> Result<Vec<Location>> {
         let slots = self.segments.iter().map(|segment| usize::from(segment.slot.0) + 1).max();
         let mut current: SlotRemapping = vec![None; slots.unwrap_or(0)];
@@ -129,6 +148,18 @@ impl Checkpoint {
             match keyspace.filter(is_current).map(|keyspace| &keyspace.index) {
                 Some(KeyIndex::Ordered(tree)) => {
                     leaves::restore(tree, &all, &stored.parts, &current, path)?;
+                }
+                Some(KeyIndex::Hashed(_)) if self.has_obsolete_tags => {
+                    // A displaced entry is tied to its old tag, so only a replay can resolve it.
+                    if !displaced(&current)?.is_empty() {
+                        return Err(invalid());
+                    }
+                    let mut locations = Vec::new();
+                    for range in &stored.parts {
+                        read_entries(&all, range, &current, path, &mut entries)?;
+                        locations.extend(entries.iter().map(|entry| entry.location()));
+                    }
+                    unhashed.push((stored.keyspace, locations));
                 }
                 Some(KeyIndex::Hashed(index)) => {
                     if index.tables().len() != stored.parts.len() {

@@ -109,7 +109,7 @@ impl Checkpointer {
         header.extend_from_slice(&CHECKPOINT_MAGIC);
         header.extend_from_slice(&CHECKPOINT_VERSION.to_le_bytes());
         header.extend_from_slice(&(TableNumber::COUNT as u32).to_le_bytes());
-        header.extend_from_slice(&segments.store.to_le_bytes());
+        header.extend_from_slice(&(segments.store ^ segments.hash_seed.0).to_le_bytes());
         header.extend_from_slice(&next_sequence.0.to_le_bytes());
         out.put(&header)?;
         let mut displaced = Vec::new();

@@ -9,8 +9,11 @@
 //!
 //! The tag is stored in the slot and also determines the key's home bucket, so a table can be
 //! resized without reading any keys.
+//!
+//! Scan cursors and the order of keys expose the table and the tag. The hash must therefore be a
+//! pseudorandom function, whose outputs reveal nothing about the seed. It is SipHash-1-3.
 
-use xxhash_rust::xxh3::xxh3_64_with_seed;
+use siphasher::sip::SipHasher13;
 
 /// Number of hash bits that select the table. Model checking uses only two tables.
 const TABLE_BITS: u32 = if cfg!(loom) { 1 } else { 12 };
@@ -37,7 +40,7 @@ pub struct KeyHash(u64);
 impl KeyHash {
     #[inline]
     pub fn for_key(seed: HashSeed, key: &[u8]) -> KeyHash {
-        let hash = xxh3_64_with_seed(key, seed.0);
+        let hash = SipHasher13::new_with_keys(seed.0, 0).hash(key);
         #[cfg(feature = "simulation")]
         if seed == HashSeed::COLLIDING {
             return KeyHash(hash & seed.0);
@@ -140,8 +143,8 @@ mod tests {
 
     #[test]
     fn the_hash_depends_on_key_and_seed() {
-        // Checkpoints store tags derived from key hashes, so the hash function must never change.
-        assert_eq!(KeyHash::for_key(HashSeed(0), b""), KeyHash(0x2d06_8005_38d3_94c2));
+        // Checkpoints store tags derived from key hashes, so another function needs a new format.
+        assert_eq!(KeyHash::for_key(HashSeed(0), b""), KeyHash(0xd1fb_a762_150c_532c));
         assert_ne!(KeyHash::for_key(HashSeed(1), b"a"), KeyHash::for_key(HashSeed(2), b"a"));
         assert_ne!(KeyHash::for_key(HashSeed(1), b"a"), KeyHash::for_key(HashSeed(1), b"b"));
     }

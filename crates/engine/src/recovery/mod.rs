@@ -47,16 +47,19 @@ use crate::clock::ClockRecord;
 use crate::compaction::Progress;
 use crate::compression::{self, Dictionary};
 use crate::error::{Error, Result};
-use crate::ids::{Location, SegmentId, Sequence};
+use crate::ids::{KeyspaceNumber, Location, SegmentId, Sequence};
+use crate::index::KeyHash;
 use crate::keyspaces::Keyspaces;
 use crate::keyspaces::catalog::Catalog;
+use crate::keyspaces::key_index::KeyIndex;
 use crate::kvs1;
 use crate::log::Segments;
 use crate::log::keys::LogKeyReader;
 use crate::log::segment::{HEADER_LENGTH, Segment, check_header};
 use crate::manifest::{Manifest, SegmentRole, SegmentState, StoreOrigin};
-use crate::names::{MANIFEST_VERSION, StorePaths};
+use crate::names::{MANIFEST_VERSION, SECRET_SEED_MANIFEST_VERSION, StorePaths};
 use crate::options::{ConcurrentWriters, Create, Options, StoreAccess};
+use crate::ordered::KeySource;
 use crate::reclaim::pin;
 use crate::replicated::replay::ReplayedLogs;
 use crate::replicated::tables::Replicas;
@@ -155,6 +158,9 @@ pub fn recover_with_progress(
         Some(manifest) => manifest,
         None => first_manifest(options, names, &files, &kvs1_logs, on_corruption)?,
     };
+    if version.is_some_and(|version| version < SECRET_SEED_MANIFEST_VERSION) {
+        manifest.hash_seed = disk.random();
+    }
     if manifest.has_compression {
         compression::ensure_available("a store with compressed values")?;
     }
@@ -204,7 +210,9 @@ pub fn recover_with_progress(
         let checkpoint = match beside {
             Some(beside) => beside.finish(disk, names)?,
             // The checkpoint is only a cache, so errors while loading it are ignored.
-            None => Checkpoint::load(disk, names, segments.store).ok().flatten(),
+            None => {
+                Checkpoint::load(disk, names, segments.store, segments.hash_seed).ok().flatten()
+            }
         };
         recovery.restore(names, checkpoint);
     }
@@ -351,13 +359,18 @@ impl Recovery<'_> {
         let path = names.checkpoint_path();
         let place = |id| known.get(&id).copied();
         let indexes = (&self.keyspaces, self.segments.hash_seed);
-        let restored = checkpoint.restore(indexes, place, &path).and_then(|abandoned| {
+        let mut unhashed = Vec::new();
+        let restored = checkpoint.restore(indexes, place, &path, &mut unhashed);
+        let restored = restored.and_then(|abandoned| {
             for record in &checkpoint.segments {
                 let Some(segment) = self.segments.get_by_id(record.id) else { continue };
                 // The index restored from the checkpoint already points to this segment's synced
                 // records. Make them readable now, because another segment may be replayed first.
                 let synced = record.synced.min(known[&record.id].1);
                 segment.set_end_offset(synced.max(HEADER_LENGTH).min(segment.file().length()));
+            }
+            for (keyspace, locations) in unhashed {
+                self.rehash(keyspace, locations)?;
             }
             Ok([abandoned, self.remove_ranges(&checkpoint)?].concat())
         });
@@ -377,6 +390,10 @@ impl Recovery<'_> {
             let Some(segment) = self.segments.get_by_id(record.id) else { continue };
             let (_, end) = known[&record.id];
             (record.covered, record.synced) = (record.covered.min(end), record.synced.min(end));
+            if checkpoint.has_obsolete_tags {
+                // Rehashing counts as a replay, so that a new checkpoint becomes due.
+                self.report.bytes_replayed += record.covered.saturating_sub(HEADER_LENGTH);
+            }
             segment.add_usage(&record.usage);
             if record.usage.is_referenced {
                 self.segments.mark_referenced(&segment);
@@ -384,6 +401,24 @@ impl Recovery<'_> {
             segment.set_replay_start(record.replay_start());
             self.checkpoint.insert(record.id, record);
         }
+    }
+
+    /// Fills a hash index by reading the key at each location, in the order of the files.
+    fn rehash(&self, keyspace: KeyspaceNumber, mut locations: Vec<Location>) -> Result<()> {
+        locations.sort_unstable();
+        locations.dedup();
+        for location in locations {
+            // Pin for each key, so that the arrays that the tables outgrow can be freed.
+            let guard = pin();
+            let records = LogKeyReader { segments: &self.segments, guard: &guard };
+            let seed = self.segments.hash_seed;
+            let hash = records.with_key(location, |key| KeyHash::for_key(seed, key))?;
+            let index = self.keyspaces.get(keyspace, &guard).map(|it| &it.index);
+            if let Some(KeyIndex::Hashed(index)) = index {
+                index.writer().insert(hash, location);
+            }
+        }
+        Ok(())
     }
 
     /// Reapplies the range removals made after the checkpoint. Returns the locations of the removed

@@ -26,6 +26,7 @@ use super::{CheckpointTrustPolicy, CorruptionPolicy, RecoveredStore, recover};
 use crate::checkpoint::Checkpoint;
 use crate::disk::Disk;
 use crate::error::{Error, Result};
+use crate::index::HashSeed;
 use crate::manifest::Manifest;
 use crate::names::StorePaths;
 use crate::options::{ConcurrentWriters, Options};
@@ -97,8 +98,10 @@ impl ConcurrentOpenState {
             return None;
         }
         let manifest = manifest?.clone();
+        let seed = HashSeed(manifest.hash_seed);
         // The checkpoint is only a cache, so errors are ignored.
-        let checkpoint = Checkpoint::load(&*options.disk, names, manifest.store).ok().flatten();
+        let checkpoint =
+            Checkpoint::load(&*options.disk, names, manifest.store, seed).ok().flatten();
         Some(ConcurrentOpenState { manifest, checkpoint, directory: names.directory().to_owned() })
     }
 

@@ -162,7 +162,7 @@ fn a_converted_store_keeps_its_folder_and_its_copies_have_that_of_new_stores() {
 // --- Manifest versions ---
 
 /// The manifest version that this build writes.
-const NEWEST: u8 = 10;
+const NEWEST: u8 = 11;
 
 fn line(entry: &Entry) -> String {
     let expiry = entry.expires_at.map_or_else(|| "-".to_owned(), |at| at.0.to_string());
@@ -220,6 +220,32 @@ fn a_store_of_each_version_opens_and_is_upgraded() {
         open_and_compare(copy.path(), version).compact().unwrap();
         open_and_compare(copy.path(), version);
     }
+}
+
+#[test]
+fn a_hash_seed_that_cursors_exposed_is_replaced_once() {
+    let copy = copy_of_version(10);
+    let manifest = copy.path().join("segments/manifest");
+    let seed = || fs::read(&manifest).unwrap()[24..32].to_vec();
+    let exposed = seed();
+    open_and_compare(copy.path(), 10).close().unwrap();
+    let secret = seed();
+    assert_ne!(secret, exposed);
+    open_and_compare(copy.path(), 10).close().unwrap();
+    assert_eq!(seed(), secret);
+}
+
+#[test]
+fn a_checkpoint_of_the_same_store_with_another_hash_seed_is_ignored() {
+    let [one, other] = [10, 10].map(copy_of_version);
+    for copy in [&one, &other] {
+        open_and_compare(copy.path(), 10).checkpoint().unwrap();
+    }
+    let checkpoint = "segments/checkpoint";
+    fs::copy(one.path().join(checkpoint), other.path().join(checkpoint)).unwrap();
+    let store = KvStore::open_with(other.path(), Options::tiny_for_tests()).unwrap();
+    assert_eq!(store.recovery_report().keys_from_checkpoint, 0);
+    assert_eq!(lines(&store), lines(&open_and_compare(one.path(), 10)));
 }
 
 #[test]

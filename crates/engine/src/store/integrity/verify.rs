@@ -104,7 +104,9 @@ fn verify_closed(
         bytes: segments.iter().map(|segment| segment.end_offset()).sum(),
         corruption: found.corruption,
     };
-    if let Err(error) = Checkpoint::load(disk, names, found.segments.store) {
+    if let Err(error) =
+        Checkpoint::load(disk, names, found.segments.store, found.segments.hash_seed)
+    {
         report.corruption.push(error);
     }
     Ok(report)
@@ -157,7 +159,9 @@ fn verify_lists(contents: &StoreContents, report: &mut VerifyReport) {
         }
         Err(error) => report.corruption.push(error),
     }
-    if let Err(error) = Checkpoint::load(disk, names, contents.segments.store) {
+    if let Err(error) =
+        Checkpoint::load(disk, names, contents.segments.store, contents.segments.hash_seed)
+    {
         report.corruption.push(error);
     }
 }
