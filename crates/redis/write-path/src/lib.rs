@@ -476,7 +476,8 @@ impl QueueState {
     ) -> Option<UncommittedWrite<'_>> {
         let QueueState { queue_id, open, in_flight, .. } = self;
         let id = |number| BatchId { queue_id: *queue_id, number };
-        if let Some(found) = open.overlay.find(&open.batch, keyspace, key) {
+        let mut hash = None;
+        if let Some(found) = open.overlay.find_with_hash(&open.batch, keyspace, key, &mut hash) {
             let effect = open.batch.operation(found).effect;
             return Some(UncommittedWrite { batch: id(open.number), operation: found, effect });
         }
@@ -485,7 +486,7 @@ impl QueueState {
         let in_flight = self.stale.iter_mut().chain(in_flight);
         for flying in in_flight.rev() {
             let batch = &flying.proposed.batch;
-            if let Some(found) = flying.overlay.find(batch, keyspace, key) {
+            if let Some(found) = flying.overlay.find_with_hash(batch, keyspace, key, &mut hash) {
                 let effect = batch.operation(found).effect;
                 let batch = id(flying.proposed.number);
                 return Some(UncommittedWrite { batch, operation: found, effect });

@@ -6,8 +6,10 @@
 //! - For the operations before `indexed`, `slots` maps each key to its newest operation.
 //! - `slots` is either empty, or has a power-of-two length and is at most half full.
 
+use std::hash::{BuildHasher, Hasher, RandomState};
+use std::sync::LazyLock;
+
 use aryavarth::{KeyspaceNumber, Operation, WriteBatch};
-use xxhash_rust::xxh3::xxh3_64;
 
 /// Maximum number of operations in a batch that is scanned linearly instead of being indexed.
 const FEW: usize = 4;
@@ -48,11 +50,24 @@ impl Overlay {
         keyspace: KeyspaceNumber,
         key: &[u8],
     ) -> Option<usize> {
+        self.find_with_hash(batch, keyspace, key, &mut None)
+    }
+
+    /// Searches like [`find`](Self::find), but caches the key's hash in `hash`, so that a search
+    /// through several batches computes it at most once.
+    pub fn find_with_hash(
+        &mut self,
+        batch: &WriteBatch,
+        keyspace: KeyspaceNumber,
+        key: &[u8],
+        hash: &mut Option<u64>,
+    ) -> Option<usize> {
         if batch.len() <= FEW {
             return (0..batch.len()).rfind(|number| is_on(batch, *number, keyspace, key));
         }
         self.index(batch);
-        (self.slots[self.slot(batch, keyspace, key)] as usize).checked_sub(1)
+        let hash = *hash.get_or_insert_with(|| hash_key(keyspace, key));
+        (self.slots[self.slot(batch, keyspace, key, hash)] as usize).checked_sub(1)
     }
 
     /// Like [`find`](Overlay::find), but ignores the operations before index `first`. If this
@@ -87,18 +102,16 @@ impl Overlay {
         }
         for number in self.indexed..batch.len() {
             let Operation { keyspace, key, .. } = batch.operation(number);
-            let slot = self.slot(batch, keyspace, key);
+            let slot = self.slot(batch, keyspace, key, hash_key(keyspace, key));
             self.slots[slot] = number as u32 + 1;
         }
         self.indexed = batch.len();
     }
 
-    /// Returns the slot that holds `key`, or the vacant slot where it belongs. The hash does not
-    /// include the keyspace. Equal keys in different keyspaces therefore collide, but that only
-    /// costs a few extra probes.
-    fn slot(&self, batch: &WriteBatch, keyspace: KeyspaceNumber, key: &[u8]) -> usize {
+    /// Returns the slot that holds `key`, or the vacant slot where it belongs.
+    fn slot(&self, batch: &WriteBatch, keyspace: KeyspaceNumber, key: &[u8], hash: u64) -> usize {
         let mask = self.slots.len() - 1;
-        let mut slot = xxh3_64(key) as usize & mask;
+        let mut slot = hash as usize & mask;
         while let Some(number) = (self.slots[slot] as usize).checked_sub(1) {
             if is_on(batch, number, keyspace, key) {
                 break;
@@ -107,6 +120,15 @@ impl Overlay {
         }
         slot
     }
+}
+
+/// Hashes a key under a secret that all overlays of the process share.
+fn hash_key(keyspace: KeyspaceNumber, key: &[u8]) -> u64 {
+    static SECRET: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+    let mut hasher = SECRET.build_hasher();
+    hasher.write(key);
+    hasher.write_u16(keyspace.0);
+    hasher.finish()
 }
 
 /// Returns the number of slots to use for a batch with this many operations.
@@ -141,6 +163,21 @@ mod tests {
             overlay.clear();
             assert_eq!(overlay.slots, vec![0; slots]);
         }
+    }
+
+    #[test]
+    fn crafted_keys_do_not_form_long_probe_sequences() {
+        let mut batch = WriteBatch::new();
+        let keys = (0..u32::MAX).map(u32::to_le_bytes);
+        let colliding = keys.filter(|key| xxhash_rust::xxh3::xxh3_64(key) % 2048 < 16);
+        for (number, key) in (0..256).zip(colliding) {
+            batch.in_keyspace(KeyspaceNumber::DEFAULT).set(key, "x");
+            batch.in_keyspace(KeyspaceNumber(number)).set("in each keyspace", "x");
+        }
+        let mut overlay = Overlay::default();
+        overlay.index(&batch);
+        assert_eq!(overlay.slots.len(), 2048);
+        assert!(overlay.slots.split(|slot| *slot == 0).all(|run| run.len() < 64));
     }
 
     proptest! {
