@@ -2,6 +2,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests measure the real time")]
 
+mod hashing;
 mod hostile;
 mod limits;
 mod reach;
