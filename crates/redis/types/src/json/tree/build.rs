@@ -1,8 +1,11 @@
 //! Builds new tree containers from JSON text in a single pass.
 
+use std::hash::{BuildHasher, RandomState};
+use std::num::NonZeroU64;
+
 use super::node::{
-    CONTAINER_REFERENCE_MARKER, Container, ContainerKind, MAX_UNINDEXED_MEMBERS, NodeEntry,
-    NodeNumber, hash_member_name, require_well_formed,
+    CONTAINER_REFERENCE_MARKER, Container, ContainerKind, MAX_COLLIDING_NAMES,
+    MAX_UNINDEXED_MEMBERS, NodeEntry, NodeNumber, hash_member_name, require_well_formed,
 };
 use super::splice::SplitStrategy;
 use super::{DocumentCounters, JsonNodeSink, JsonWorkMeter, MAX_DEPTH, MalformedNode, Tree, scan};
@@ -135,7 +138,7 @@ impl<N: JsonNodeSink> Tree<N> {
                 let (name, value) = scan::split_member_name(rest)?;
                 entry.extend_from_slice(&rest[..=name.len()]);
                 (key, rest) = (names.len() as u64, value);
-                names.push((hash_member_name(name), name, key));
+                names.push((hash_member_name(None, name), name, key));
             }
             match scan::child_length(&rest[..rest.len().min(MAX_INLINE_VALUE_LENGTH + 1)]) {
                 Some(length @ 1..) => {
@@ -155,16 +158,26 @@ impl<N: JsonNodeSink> Tree<N> {
         )?;
         (container.length, container.next_key) = (names.len() as u64, names.len() as u64);
         if container.length > MAX_UNINDEXED_MEMBERS && !leaves.written.is_empty() {
-            container.names = Some(self.build_index(&names)?);
+            self.build_index(container, &mut names)?;
         }
         Ok(leaves)
     }
 
-    /// Builds an object's name index from the sorted `names` and returns its top node.
+    /// Builds an object's name index from `names`, which are sorted by their unkeyed hashes.
     pub(super) fn build_index(
         &mut self,
-        names: &[NameIndexEntry<'_>],
-    ) -> Result<NodeNumber, N::Error> {
+        object: &mut Container,
+        names: &mut [NameIndexEntry<'_>],
+    ) -> Result<(), N::Error> {
+        let is_crowded =
+            names.windows(MAX_COLLIDING_NAMES + 1).any(|it| it[0].0 == it[MAX_COLLIDING_NAMES].0);
+        object.seed = is_crowded.then(|| NonZeroU64::MIN | RandomState::new().hash_one(0));
+        if is_crowded {
+            for (hash, name, _) in names.iter_mut() {
+                *hash = hash_member_name(object.seed, name);
+            }
+            names.sort_unstable();
+        }
         let top = self.allocate_node(ContainerKind::Names)?;
         let mut leaves = Leaves::default();
         let mut keys = Vec::new();
@@ -173,7 +186,8 @@ impl<N: JsonNodeSink> Tree<N> {
             group.iter().for_each(|(.., key)| write_varint(&mut keys, *key));
             self.push(ContainerKind::Names, &mut leaves, NodeEntry::leaf(group[0].0, &keys))?;
         }
-        self.finish(Container::empty(top, ContainerKind::Names), leaves).map(|()| top)
+        object.names = Some(top);
+        self.finish(Container::empty(top, ContainerKind::Names), leaves)
     }
 
     fn push(

@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 
-use super::build::{MAX_INLINE_VALUE_LENGTH, STRING_PIECE_BYTES};
+use super::build::{MAX_INLINE_VALUE_LENGTH, NameIndexEntry, STRING_PIECE_BYTES};
 use super::node::{
-    Container, ContainerKind, MAX_UNINDEXED_MEMBERS, Node, NodeEntry, NodeNumber,
-    consume_next_reference, hash_member_name, require_well_formed,
+    Container, ContainerKind, MAX_COLLIDING_NAMES, MAX_UNINDEXED_MEMBERS, Node, NodeEntry,
+    NodeNumber, consume_next_reference, hash_member_name, require_well_formed,
 };
 use super::splice::Splice;
 use super::{JsonNodeSink, JsonNodeSource, MAX_DEPTH, MalformedNode, Tree, scan};
@@ -122,16 +122,20 @@ impl<N: JsonNodeSource + JsonNodeSink> Tree<N> {
 
     fn change_index(
         &mut self,
-        object: &Container,
+        object: &mut Container,
         name: &[u8],
         change: impl FnOnce(&mut Vec<u64>),
     ) -> Result<(), N::Error> {
         let Some(index) = object.names else { return Ok(()) };
-        let key = hash_member_name(name);
+        let key = hash_member_name(object.seed, name);
         let mut keys = self.keys_with_hash(index, key)?;
         let mut text = Vec::new();
         let remove = keys.len().min(1);
         change(&mut keys);
+        if keys.len() > MAX_COLLIDING_NAMES && object.seed.is_none() {
+            self.free(index, 0)?;
+            return self.index_members(object);
+        }
         keys.iter().for_each(|key| write_varint(&mut text, *key));
         let entry = (!text.is_empty()).then(|| NodeEntry::leaf(key, &text));
         let splice = Splice { key, remove, insert: entry.as_slice() };
@@ -146,15 +150,24 @@ impl<N: JsonNodeSource + JsonNodeSink> Tree<N> {
         {
             return Ok(());
         }
+        self.index_members(object)
+    }
+
+    /// Builds a new name index from the object's current members.
+    fn index_members(&mut self, object: &mut Container) -> Result<(), N::Error> {
+        let entry_size = 2 * size_of::<NameIndexEntry<'_>>();
+        self.nodes.count((object.length as usize).saturating_mul(entry_size))?;
         let mut members = Vec::new();
         self.for_each_entry(object.top, |entry| {
             scan::split_member_name(entry.text)
                 .map(|(name, _)| members.push((name.to_vec(), entry.key)))
         })?;
-        let mut names: Vec<_> =
-            members.iter().map(|(name, key)| (hash_member_name(name), &name[..], *key)).collect();
+        let mut names: Vec<_> = members
+            .iter()
+            .map(|(name, key)| (hash_member_name(None, name), &name[..], *key))
+            .collect();
         names.sort_unstable();
-        object.names = Some(self.build_index(&names)?);
+        self.build_index(object, &mut names)?;
         self.splice(object, Splice { key: 0, remove: 0, insert: &[] }).map(drop)
     }
 

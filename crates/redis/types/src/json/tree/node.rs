@@ -3,7 +3,7 @@
 //! ```text
 //!  suffix   0, or 1 in an index of names │ counter, 6 bytes
 //!  node     kind u8, plus 8 at the top │ height u8 │ [counts] │ length of the table │ table │ text
-//!  counts   length │ next key │ top of the index of names, or 0            only at the top
+//!  counts   length │ next key │ top of the index of names, or 0 │ [seed]   only at the top
 //!  table    for each entry: key │ length of its text, or in a branch the number of a child
 //! ```
 //!
@@ -17,7 +17,14 @@
 //! Except in arrays, the keys in the table are delta-encoded, and a branch stores a lower bound for
 //! each child's keys. A reference to a long value is the byte 1 followed by the decimal number of
 //! that value's top node.
+//!
+//! A name index starts with an unkeyed hash, so that equal documents have equal nodes. If too many
+//! names collide, it is rebuilt with SipHash under a random seed, which is marked by adding 16 to
+//! the object's kind. Members are listed in insertion order, so no reply depends on the seed.
 
+use std::num::NonZeroU64;
+
+use siphasher::sip::SipHasher13;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::MalformedNode;
@@ -27,10 +34,13 @@ use crate::packing::{read_bytes, read_length, read_varint, write_varint};
 /// control characters.
 pub(super) const CONTAINER_REFERENCE_MARKER: u8 = 1;
 const TOP: u8 = 8;
+const HAS_SEED: u8 = 16;
 const MAX_HEIGHT: u8 = 20;
 const COUNTER_BITS: u32 = 48;
 /// An object with more members than this gets a name index, unless it fits in a single node.
 pub(super) const MAX_UNINDEXED_MEMBERS: u64 = 8;
+/// A name index gets a seed if more names than this have the same unkeyed hash.
+pub(super) const MAX_COLLIDING_NAMES: usize = 8;
 
 /// Identifies a node within a document. The lowest bit marks name index nodes, and the other bits
 /// hold an allocation counter.
@@ -125,11 +135,13 @@ pub struct Container {
     pub length: u64,
     pub(super) next_key: u64,
     pub(super) names: Option<NodeNumber>,
+    /// The secret key of the name index's hash, if it has one.
+    pub(super) seed: Option<NonZeroU64>,
 }
 
 impl Container {
     pub(super) fn empty(top: NodeNumber, kind: ContainerKind) -> Container {
-        Container { top, kind, length: 0, next_key: 0, names: None }
+        Container { top, kind, length: 0, next_key: 0, names: None, seed: None }
     }
 }
 
@@ -178,7 +190,8 @@ impl<'b> Node<'b> {
                 ContainerKind::String,
                 ContainerKind::Names,
             ];
-            let kind = *kinds.get(usize::from(first & !TOP))?;
+            let flags = if first & TOP == 0 { 0 } else { TOP | HAS_SEED };
+            let kind = *kinds.get(usize::from(first & !flags))?;
             let mut container = None;
             if first & TOP != 0 {
                 let mut next = || read_bounded(&mut rest);
@@ -186,7 +199,11 @@ impl<'b> Node<'b> {
                 let next_key = next()?;
                 let names = next()?;
                 let names = (names > 0).then_some(NodeNumber(names));
-                container = Some(Container { top: number, kind, length, next_key, names });
+                let seed = match first & HAS_SEED {
+                    0 => None,
+                    _ => Some(NonZeroU64::new(read_varint(&mut rest)?)?),
+                };
+                container = Some(Container { top: number, kind, length, next_key, names, seed });
             }
             let length = read_length(&mut rest)?;
             let table = read_bytes(&mut rest, length)?;
@@ -286,9 +303,13 @@ pub(super) fn encode(
     }
     let mut bytes = Vec::with_capacity(32 + table.len() + length);
     bytes.extend([kind as u8 | container.map_or(0, |_| TOP), height]);
-    if let Some(&Container { length, next_key, names, .. }) = container {
+    if let Some(&Container { length, next_key, names, seed, .. }) = container {
         for number in [length, next_key, names.map_or(0, |top| top.0)] {
             write_varint(&mut bytes, number);
+        }
+        if let Some(seed) = seed {
+            bytes[0] |= HAS_SEED;
+            write_varint(&mut bytes, seed.get());
         }
     }
     write_varint(&mut bytes, table.len() as u64);
@@ -313,8 +334,11 @@ pub(super) fn consume_next_reference<'t>(
 }
 
 /// Returns the 24-bit hash under which a member name is indexed.
-pub(super) fn hash_member_name(name: &[u8]) -> u64 {
-    xxh3_64(name) >> 40
+pub(super) fn hash_member_name(seed: Option<NonZeroU64>, name: &[u8]) -> u64 {
+    match seed {
+        Some(seed) => SipHasher13::new_with_keys(seed.get(), 0).hash(name) >> 40,
+        None => xxh3_64(name) >> 40,
+    }
 }
 
 pub(super) fn require_well_formed(is_well_formed: bool) -> Result<(), MalformedNode> {

@@ -159,7 +159,7 @@ impl<N: JsonNodeSource> Tree<N> {
             })?;
             return Ok(found);
         };
-        for key in self.keys_with_hash(index, hash_member_name(name))? {
+        for key in self.keys_with_hash(index, hash_member_name(object.seed, name))? {
             let entry = self.get(object.top, key)?.ok_or(MalformedNode)?;
             if entry.starts_with(name) {
                 return Ok(Some((key, entry)));

@@ -124,7 +124,7 @@ fn names_with_the_same_hash_are_distinct() {
     let mut nodes = Nodes::new();
     let mut names = (0..100_000).map(|it| format!("\"n{it}\"").into_bytes());
     let (one, other) = names
-        .find_map(|it| Some((seen.insert(node::hash_member_name(&it), it.clone())?, it)))
+        .find_map(|it| Some((seen.insert(node::hash_member_name(None, &it), it.clone())?, it)))
         .unwrap();
     let totals = Tree::build(&mut nodes, &document(100)).unwrap();
     let mut tree = Tree { nodes: &mut nodes, totals };
@@ -135,4 +135,31 @@ fn names_with_the_same_hash_are_distinct() {
     tree.remove_member(&mut top, &one).unwrap();
     assert!(tree.read_member(&top, &one).unwrap().is_none());
     assert_eq!(check(tree.nodes, tree.totals), Ok(()));
+}
+
+#[test]
+fn an_index_with_many_colliding_names_gets_a_seed() {
+    let names = [
+        "qkmcja", "trlkeb", "rqzcaf", "nsbnlf", "hvifmh", "bqqwyh", "nwtavk", "lnfbfr", "ntitks",
+        "odmoos",
+    ]
+    .map(|it| format!("\"{it}\""));
+    assert!(names.iter().all(|name| node::hash_member_name(None, name.as_bytes()) == 0));
+    // The names are either in the text from which the tree is built, or added one at a time.
+    for (initial, added) in [names.split_at(names.len()), names.split_at(0)] {
+        let mut text = document(100);
+        text.pop();
+        text.extend(initial.iter().flat_map(|name| format!(",{name}:1").into_bytes()));
+        text.push(b'}');
+        let mut nodes = Nodes::new();
+        let totals = Tree::build(&mut nodes, &text).unwrap();
+        let mut tree = Tree { nodes: &mut nodes, totals };
+        let mut top = tree.read_container(NodeNumber::FIRST).unwrap();
+        for name in added {
+            tree.add_member(&mut top, name.as_bytes(), b"1").unwrap();
+        }
+        let hash = node::hash_member_name(top.seed, names[0].as_bytes());
+        assert!((1..4).contains(&tree.keys_with_hash(top.names.unwrap(), hash).unwrap().len()));
+        assert_eq!(check(tree.nodes, tree.totals), Ok(()));
+    }
 }
