@@ -118,6 +118,56 @@ pub const WALLS: &[NameRestriction] = &[
                 .keyspace( EntryRef write_queues",
         why: "a command uses the handles of `keyspace`, which know the store and the write queues",
     },
+    NameRestriction {
+        around: &["crates/"],
+        except: OTHER_HASHER_USERS,
+        names: "xxhash_rust murmur:: DefaultHasher DefaultHashBuilder BuildHasherDefault \
+                with_hasher and_hasher SipHasher ahash:: fnv:: foldhash:: fxhash:: hashbrown:: \
+                rustc_hash::",
+        why: "input from clients is hashed with `RandomState`; see docs/decisions/security.md",
+    },
+];
+
+/// The files that may use a hasher other than `RandomState`, grouped by the reason.
+const OTHER_HASHER_USERS: &[&str] = &[
+    // These store the seed of their SipHash.
+    "crates/engine/src/index/hash.rs",
+    "crates/redis/types/src/json/tree/node.rs",
+    // Clients do not choose the input.
+    "crates/engine/src/compaction/sample/secrets.rs",
+    "crates/engine/src/log/record_cache.rs",
+    "crates/redis/write-path/src/elements.rs",
+    "crates/server/server/src/fuzzing/script.rs",
+    // Redis defines the function.
+    "crates/redis/types/src/bloom/layer.rs",
+    "crates/redis/types/src/digest.rs",
+    "crates/redis/types/src/hyperloglog/hash.rs",
+    "crates/redis/types/src/stream/producers.rs",
+    // The hash orders a tree or selects one counter, so collisions form no chain.
+    "crates/redis/keyspace/src/handles/map/page.rs",
+    "crates/redis/types/src/elements.rs",
+    "crates/server/connections/src/stats/busy_keys.rs",
+    // The hash is a checksum or fingerprint, and never selects a bucket.
+    "crates/cluster/node/src/exclusion.rs",
+    "crates/cluster/node/src/repair/digest.rs",
+    "crates/engine/src/compression/dictionary.rs",
+    "crates/engine/src/log/segment/part.rs",
+    "crates/engine/src/store/changes/bookmark.rs",
+    "crates/redis/keyspace/src/scope.rs",
+    "crates/redis/types/src/elements/consistency.rs",
+    "crates/redis/types/src/rdb/library.rs",
+    "crates/search/indexer/src/checkpoint.rs",
+    "crates/search/indexer/src/graph_files.rs",
+    "crates/search/indexer/src/live/advance.rs",
+    "crates/search/indexer/src/live/recovery.rs",
+    "crates/search/query/src/definition.rs",
+    "crates/search/search-index/src/index/insert.rs",
+    "crates/search/vectors/src/graph/saved.rs",
+    "crates/search/vectors/src/index.rs",
+    "crates/server/server/src/cluster_wide/compare.rs",
+    "crates/server/server/src/cluster_wide/revocation.rs",
+    "crates/server/server/src/proxy/keyspace/scan.rs",
+    "crates/tools/diagnostics/src/known_files/mod.rs",
 ];
 
 pub const UNFINISHED: &[&str] = &["TODO", "FIXME", "todo!(", "unimplemented!("];
