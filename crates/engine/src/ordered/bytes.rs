@@ -12,18 +12,20 @@ use super::sync::Ordering::Relaxed;
 /// zeros.
 #[inline]
 pub fn key_word_at(key: &[u8], offset: usize) -> u64 {
-    match key.get(offset..).and_then(<[u8]>::first_chunk) {
-        Some(bytes) => u64::from_be_bytes(*bytes),
-        None => short_word(key, offset),
+    let Some(last) = key.last_chunk() else { return short_key_word_at(key, offset) };
+    let last_offset = key.len() - 8;
+    if offset <= last_offset {
+        return key[offset..].first_chunk().map_or(0, |bytes| u64::from_be_bytes(*bytes));
     }
+    let padding = offset - last_offset;
+    if padding < 8 { u64::from_be_bytes(*last) << (8 * padding) } else { 0 }
 }
 
-#[inline]
-fn short_word(key: &[u8], at: usize) -> u64 {
-    if let Some(last) = key.last_chunk() {
-        let unwanted = (at + 8 - key.len()).min(8) as u32;
-        return u64::from_be_bytes(*last).unbounded_shl(8 * unwanted);
-    }
+/// Implements [`key_word_at`] for a key of fewer than eight bytes. Inlining this loop would make
+/// every key comparison too large to be inlined itself.
+#[cold]
+#[inline(never)]
+fn short_key_word_at(key: &[u8], at: usize) -> u64 {
     let rest = key.get(at..).unwrap_or(&[]);
     let bytes = rest.iter().fold(0, |word, byte| word << 8 | u64::from(*byte));
     if rest.is_empty() { 0 } else { bytes << (64 - 8 * rest.len()) }
@@ -49,23 +51,19 @@ pub fn load(words: &[AtomicU64], from: usize, to: usize) -> impl Iterator<Item =
 
 /// Compares `key` with a stored prefix of `length` bytes. Returns `Equal` if `key` starts with the
 /// prefix, and otherwise whether it sorts before or after all keys that do.
-#[inline]
+#[inline(always)]
 pub fn compare_prefix(key: &[u8], stored: &[AtomicU64], length: usize) -> Ordering {
-    let whole = length / 8;
-    for (number, stored) in stored[..whole].iter().enumerate() {
-        let stored = stored.load(Relaxed);
-        let key = key_word_at(key, 8 * number);
-        if key != stored {
-            return key.cmp(&stored);
+    let mut offset = 0;
+    while offset < length {
+        let stored = stored[offset / 8].load(Relaxed);
+        let mut word = key_word_at(key, offset);
+        if length - offset < 8 {
+            word &= !(u64::MAX >> (8 * (length - offset)));
         }
-    }
-    let rest = length % 8;
-    if rest > 0 {
-        let stored = stored[whole].load(Relaxed);
-        let key = key_word_at(key, 8 * whole) & !(u64::MAX >> (8 * rest));
-        if key != stored {
-            return key.cmp(&stored);
+        if word != stored {
+            return word.cmp(&stored);
         }
+        offset += 8;
     }
     // A key that is shorter than the prefix sorts before it, even if the missing bytes are all
     // zeros.

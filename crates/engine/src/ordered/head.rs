@@ -135,8 +135,24 @@ impl InlineKeyPrefix {
     /// Compares the stored leading bytes of two keys. Returns `None` if either head is `UNKNOWN`.
     #[inline]
     pub fn compare_key_prefix(self, other: InlineKeyPrefix) -> Option<Ordering> {
-        let start = |InlineKeyPrefix([first, second, third])| (first, second, third >> 8);
-        self.length().and(other.length()).map(|_| start(self).cmp(&start(other)))
+        self.length().and(other.length()).map(|_| {
+            let [first, second, third] = self.key_words();
+            let others = other.key_words();
+            if first != others[0] {
+                first.cmp(&others[0])
+            } else if second != others[1] {
+                second.cmp(&others[1])
+            } else {
+                third.cmp(&others[2])
+            }
+        })
+    }
+
+    /// Returns the key bytes and their length without the element count, as words that sort like
+    /// the keys.
+    #[inline]
+    pub fn key_words(self) -> [u64; HEAD_WORDS] {
+        [self.0[0], self.0[1], self.0[2] >> 8]
     }
 
     /// Compares two keys using only their leading bytes that are held in memory. Returns `None` if

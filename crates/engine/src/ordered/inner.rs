@@ -104,7 +104,11 @@ impl<'a> InnerNode<'a> {
 
     #[inline]
     pub fn child(&self, index: usize) -> Child {
-        Child::load(&self.children[index * self.width..][..self.width])
+        // Constant widths let the compiler specialize the decoding and its bounds checks.
+        match self.width {
+            1 => Child::load(std::slice::from_ref(&self.children[index])),
+            _ => Child::load(&self.children[index * 3..][..3]),
+        }
     }
 
     pub fn children(&self) -> impl Iterator<Item = Child> + use<'a> {
@@ -151,7 +155,10 @@ impl<'a> InnerNode<'a> {
     /// Overwrites a child reference in place. The node must not be visible to readers.
     #[inline]
     pub fn set_child(&self, index: usize, child: Child) {
-        child.store(&self.children[index * self.width..][..self.width]);
+        match self.width {
+            1 => child.store(std::slice::from_ref(&self.children[index])),
+            _ => child.store(&self.children[index * 3..][..3]),
+        }
     }
 
     #[inline]

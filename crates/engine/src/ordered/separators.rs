@@ -72,6 +72,20 @@ fn head(key: &[u8], at: usize) -> u64 {
     key_word_at(key, at) & !0xff | length as u64
 }
 
+/// Returns whether `key[start..]` sorts before a tail of `length` bytes with the same first word.
+#[inline(never)]
+fn is_before_tail(key: &[u8], start: usize, tail: &[AtomicU64], length: usize) -> bool {
+    for (number, stored) in (1..).zip(&tail[1..word_count_for_bytes(length)]) {
+        let stored = stored.load(Relaxed);
+        let word = key_word_at(key, start + 8 * number);
+        if word != stored {
+            return word < stored;
+        }
+    }
+    // Padding looks like trailing zeros, so the lengths decide.
+    key.len() < start + length
+}
+
 /// Copies `from` to `to`, inserting the word `new` at index `at`.
 fn copy_with(from: &[AtomicU64], at: usize, new: u64, to: &[AtomicU64]) {
     let (before, after) = from.split_at(at.min(from.len()));
@@ -81,7 +95,7 @@ fn copy_with(from: &[AtomicU64], at: usize, new: u64, to: &[AtomicU64]) {
 }
 
 impl<'a> Separators<'a> {
-    #[inline]
+    #[inline(always)]
     pub fn load(memory: Memory<'a>, block: BlockAddress, count: usize) -> Separators<'a> {
         let block = memory.words(block);
         let lengths = block[1].load(Relaxed);
@@ -150,7 +164,7 @@ impl<'a> Separators<'a> {
 
     /// Returns the index of the child whose range covers `key`, which is the number of separators
     /// less than or equal to it.
-    #[inline]
+    #[inline(always)]
     pub fn child_index_for(&self, key: &[u8]) -> usize {
         match compare_prefix(key, self.prefix, self.prefix_length) {
             Ordering::Less => return 0,
@@ -168,18 +182,29 @@ impl<'a> Separators<'a> {
     /// The slow path of [`child_index_for`](Separators::child_index_for), used when the leading
     /// bytes (the head) of `key` match those of one or more separators. It compares the remaining
     /// bytes (the tails). `first` is the index of the first matching separator.
+    #[inline(always)]
     fn past_equal_heads(&self, first: usize, wanted: u64, key: &[u8]) -> usize {
-        let rest = self.tail_of(key);
+        let start = self.prefix_length + HEAD;
+        if key.len() <= start {
+            // The head holds all of the key, which therefore equals the separator.
+            return first + 1;
+        }
+        let first_word = key_word_at(key, start);
         let mut from = first;
         let mut to = first + count_less_than(&self.heads[first..], wanted + 1);
         while from < to {
-            let middle = from + (to - from) / 2;
-            let (tail, length) = self.tail(middle);
-            // `Equal` means that the key starts with the separator, which implies that the key is
-            // greater than or equal to the separator.
-            match compare_prefix(rest, tail, length) {
-                Ordering::Less => to = middle,
-                Ordering::Equal | Ordering::Greater => from = middle + 1,
+            let middle = (from + to) / 2;
+            let span = TailSpan(self.places[middle].load(Relaxed));
+            // The first word of the tail usually decides.
+            let stored = self.tails[span.word()].load(Relaxed);
+            let is_before = match first_word == stored {
+                true => is_before_tail(key, start, &self.tails[span.word()..], span.length()),
+                false => first_word < stored,
+            };
+            if is_before {
+                to = middle;
+            } else {
+                from = middle + 1;
             }
         }
         from
