@@ -53,7 +53,7 @@ impl<'a> Cursor<'a> {
     pub(super) fn new(view: &TreeView<'a>, mut rank: u32) -> Cursor<'a> {
         let mut path = Vec::with_capacity(view.root.height.into());
         let mut node = view.root.top;
-        for height in (1..=view.root.height).rev() {
+        for height in view.root.inner_heights() {
             let Some(parent) = node else { break };
             let inner = InnerNode::load(view.memory, parent, height);
             let mut at = 0;
@@ -76,7 +76,7 @@ impl<'a> Cursor<'a> {
     ) -> Result<Cursor<'a>, R::Error> {
         let mut path = Vec::with_capacity(view.root.height.into());
         let mut node = view.root.top;
-        for height in (1..=view.root.height).rev() {
+        for height in view.root.inner_heights() {
             let Some(parent) = node else { break };
             let inner = InnerNode::load(view.memory, parent, height);
             let at = match cut {

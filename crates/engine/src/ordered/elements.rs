@@ -6,7 +6,7 @@ use super::head::InlineKeyPrefix;
 use super::inner::InnerNode;
 use super::leaf::{Leaf, LeafPosition};
 use super::view::TreeView;
-use super::{KeySource, Location};
+use super::{KeySource, Location, recent_paths};
 
 /// The result of a lookup: the record's location and the entry's `InlineKeyPrefix`.
 type FoundEntry = (Location, InlineKeyPrefix);
@@ -20,7 +20,7 @@ impl TreeView<'_> {
         key: &[u8],
         records: &R,
     ) -> Result<Option<(FoundEntry, bool)>, R::Error> {
-        let Some(leaf) = self.leaf_for_key(key) else { return Ok(None) };
+        let Some((leaf, path)) = self.leaf_and_path_for_key(key) else { return Ok(None) };
         let (at, is_equal) = match leaf.locate(key, records)? {
             LeafPosition::Entry(at) => (at, true),
             LeafPosition::Before | LeafPosition::Gap { at: 0, .. } => {
@@ -31,7 +31,9 @@ impl TreeView<'_> {
             LeafPosition::Gap { at, .. } => (at - 1, false),
             LeafPosition::After => (leaf.len() - 1, false),
         };
-        Ok(Some(((leaf.location(at), leaf.inline_key_prefix(at)), is_equal)))
+        let head = leaf.inline_key_prefix(at);
+        recent_paths::remember(head, path.with_entry_index(at));
+        Ok(Some(((leaf.location(at), head), is_equal)))
     }
 
     /// Returns the total number of elements in the records whose keys are less than `key`.
@@ -42,7 +44,7 @@ impl TreeView<'_> {
     ) -> Result<u64, R::Error> {
         let Some(mut node) = self.root.top else { return Ok(0) };
         let mut before = 0;
-        for height in (1..=self.root.height).rev() {
+        for height in self.root.inner_heights() {
             let inner = InnerNode::load(self.memory, node, height);
             let at = inner.child_index_for(key);
             before += inner.children().take(at).map(|child| child.elements).sum::<u64>();
@@ -59,7 +61,7 @@ impl TreeView<'_> {
         let mut contains =
             |elements: u64| rank.checked_sub(elements).map(|rest| rank = rest).is_none();
         let mut node = self.root.top?;
-        for height in (1..=self.root.height).rev() {
+        for height in self.root.inner_heights() {
             let mut children = InnerNode::load(self.memory, node, height).children();
             node = children.find(|child| contains(child.elements))?;
         }

@@ -29,7 +29,7 @@ impl Writer {
         match leaf.locate(key, records)? {
             LeafPosition::Entry(at) => {
                 let before = leaf.location(at);
-                let changed = self.splice(old, at, 1, Some((key, target)));
+                let changed = self.replace_entry(old, at, key, target);
                 self.replace_path_child(changed);
                 Ok(Some(before))
             }
@@ -50,7 +50,7 @@ impl Writer {
     /// if the key's record is not at `old`.
     pub fn replace_record(&mut self, key: &[u8], old: Location, new: Target) -> bool {
         let Some((child, at)) = self.descend_to_record(key, old) else { return false };
-        let changed = self.splice(child, at, 1, Some((key, new)));
+        let changed = self.replace_entry(child, at, key, new);
         self.replace_path_child(changed);
         true
     }

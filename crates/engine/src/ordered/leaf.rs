@@ -78,7 +78,7 @@ pub enum LeafPosition {
     After,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub struct Leaf<'a> {
     prefix_length: usize,
     prefix: &'a [AtomicU64],
@@ -89,17 +89,27 @@ pub struct Leaf<'a> {
 }
 
 impl<'a> Leaf<'a> {
+    /// Opens a leaf for a search, fetching the cache lines of its entries in parallel.
     #[inline]
     pub fn load(memory: Memory<'a>, leaf: Child) -> Leaf<'a> {
+        load_into_cpu_cache(&memory.words(leaf.block)[..=leaf.entries as usize]);
+        Leaf::load_prefetched(memory, leaf)
+    }
+
+    /// Opens a leaf that is expected to be in the CPU cache already.
+    #[inline(always)]
+    pub fn load_prefetched(memory: Memory<'a>, leaf: Child) -> Leaf<'a> {
         let block = memory.words(leaf.block);
         let count = leaf.entries as usize;
-        load_into_cpu_cache(&block[..1 + count]);
         let header = NodeHeader::load(block);
         let prefix_length = header.prefix.into();
         let (prefix, entries) = block[1..].split_at(word_count_for_bytes(prefix_length));
         let (entries, rest) = entries.split_at(count);
-        let heads =
-            if has_inline_key_prefixes(header) { &rest.as_chunks().0[..count] } else { &[] };
+        let heads = if has_inline_key_prefixes(header) {
+            rest[..count * HEAD_WORDS].as_chunks().0
+        } else {
+            &[]
+        };
         Leaf { prefix_length, prefix, entries, heads }
     }
 
@@ -120,11 +130,6 @@ impl<'a> Leaf<'a> {
     /// Returns whether `self` and `other` refer to the same node in memory.
     pub fn ptr_eq(&self, other: &Leaf<'_>) -> bool {
         std::ptr::eq(self.entries, other.entries)
-    }
-
-    #[inline]
-    pub fn prefix_length(&self) -> usize {
-        self.prefix_length
     }
 
     pub fn prefix(&self) -> impl Iterator<Item = u8> {
@@ -246,57 +251,44 @@ impl<'a> Leaf<'a> {
     }
 
     /// Returns the start index and number of the entries that cannot be distinguished from `key`
-    /// without reading the log.
+    /// without reading the log. The key must start with the leaf's prefix.
     #[inline]
     fn ties_with(&self, key: &[u8]) -> (usize, usize) {
-        if let Some(found) = self.search_inline_keys(key) {
-            return found;
-        }
-        let tag = key_tag_at(key, self.prefix_length);
         if !self.has_inline_key_prefixes() {
-            return self.with_tag(tag);
-        }
-        // Many entries may share this tag, so use binary search to find both ends of the run.
-        let first = count_less_than(self.entries, tag);
-        let ties = tag
-            .checked_add(1 << Location::BITS)
-            .map_or(self.len() - first, |next| count_less_than(&self.entries[first..], next));
-        let wanted = InlineKeyPrefix::new(key, RecordContent::Plain);
-        let mut from = first;
-        let mut to = first + ties;
-        while from < to {
-            let middle = from.midpoint(to);
-            match self.inline_key_prefix(middle).compare_key_prefix(wanted) {
-                Some(Ordering::Less) => from = middle + 1,
-                Some(_) => to = middle,
-                None => break,
-            }
-        }
-        let is_tie = |at: &usize| {
-            self.inline_key_prefix(*at).compare_key_prefix(wanted) != Some(Ordering::Greater)
-        };
-        (from, (from..first + ties).take_while(is_tie).count())
-    }
-
-    /// The fast path of [`ties_with`](Leaf::ties_with), which ignores the tags. Returns `None`
-    /// unless the inline key prefixes alone determine the position of `key`.
-    #[inline]
-    fn search_inline_keys(&self, key: &[u8]) -> Option<(usize, usize)> {
-        if !self.has_inline_key_prefixes() {
-            return None;
+            return self.with_tag(key_tag_at(key, self.prefix_length));
         }
         let wanted = InlineKeyPrefix::new(key, RecordContent::Plain);
         let mut from = 0;
         let mut to = self.heads.len();
         while from < to {
             let middle = (from + to) / 2;
-            match InlineKeyPrefix::load(&self.heads[middle]).compare_key_prefix(wanted)? {
-                Ordering::Less => from = middle + 1,
-                Ordering::Greater => to = middle,
-                Ordering::Equal => return wanted.has_whole_key().then_some((middle, 1)),
+            match InlineKeyPrefix::load(&self.heads[middle]).compare(wanted) {
+                Some(Ordering::Less) => from = middle + 1,
+                Some(Ordering::Greater) => to = middle,
+                Some(Ordering::Equal) => return (middle, 1),
+                None => return self.ties_within(from..to, key),
             }
         }
-        Some((from, 0))
+        (from, 0)
+    }
+
+    /// Continues [`ties_with`](Leaf::ties_with) in the remaining `range` when the heads alone do
+    /// not determine the position of `key`.
+    #[inline(never)]
+    fn ties_within(&self, range: Range<usize>, key: &[u8]) -> (usize, usize) {
+        let tag = key_tag_at(key, self.prefix_length);
+        let wanted = InlineKeyPrefix::new(key, RecordContent::Plain);
+        let entries = &self.entries[range.clone()];
+        let mut from = range.start + count_less_than(entries, tag);
+        let mut to = range.start + entries.partition_point(|it| entry_tag(it.load(Relaxed)) <= tag);
+        let compare = |at: usize| self.inline_key_prefix(at).compare_key_prefix(wanted);
+        while from < to && compare(from) == Some(Ordering::Less) {
+            from += 1;
+        }
+        while from < to && compare(to - 1) == Some(Ordering::Greater) {
+            to -= 1;
+        }
+        (from, to - from)
     }
 
     /// Returns the start index and length of the run of entries with the given `tag`.
@@ -307,14 +299,29 @@ impl<'a> Leaf<'a> {
         (first, ties.count())
     }
 
-    /// Returns whether the key tags in the leaf's entries are enough to prove that `key` falls
-    /// strictly between the leaf's first and last keys.
+    /// Returns whether the key bytes held in memory are enough to prove that `key` falls strictly
+    /// between the leaf's first and last keys.
     #[inline]
     pub fn is_key_strictly_inside(&self, key: &[u8]) -> bool {
+        if let [first, .., last] = self.heads {
+            let wanted = InlineKeyPrefix::new(key, RecordContent::Plain);
+            if InlineKeyPrefix::load(first).compare_key_prefix(wanted) == Some(Ordering::Less)
+                && wanted.compare_key_prefix(InlineKeyPrefix::load(last)) == Some(Ordering::Less)
+            {
+                return true;
+            }
+        }
         let wanted = key_tag_at(key, self.prefix_length);
         let [first, .., last] = self.entries else { return false };
         (entry_tag(first.load(Relaxed)) < wanted && wanted < entry_tag(last.load(Relaxed)))
             && compare_prefix(key, self.prefix, self.prefix_length).is_eq()
+    }
+
+    /// Returns whether entry `index` exists, points to `location` and has the tag of `key`.
+    #[inline]
+    pub fn has_record_at(&self, index: usize, key: &[u8], location: Location) -> bool {
+        index < self.len()
+            && self.entry(index) == key_tag_at(key, self.prefix_length) | location.bits()
     }
 
     /// Returns the index of the entry for `key` that points to `location`, without reading the log.

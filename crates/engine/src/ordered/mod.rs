@@ -26,6 +26,7 @@
 //! | [`view`], [`cursor`] | lookups and iteration in one version of the tree |
 //! | [`writer`], [`insert`], [`remove`] | builds the next version |
 //! | [`path_hint`] | remembers a search path to speed up the write that follows |
+//! | [`recent_paths`] | caches the paths to recently used records of collections |
 //! | [`garbage`] | reclaims old versions and tracks snapshots |
 //! | [`defragment`] | defragments node memory so that it can be released |
 //! | [`atomic_commit`] | commits batches to several indexes atomically |
@@ -61,6 +62,7 @@ mod load;
 mod memory;
 mod pages;
 mod path_hint;
+mod recent_paths;
 mod remove;
 mod separators;
 mod sync;

@@ -120,10 +120,10 @@ fn check_tree(
         for at in 0..leaf.len() {
             let key = log.with_key(leaf.location(at), <[u8]>::to_vec).expect("it can be read");
             assert!(*from <= *key && (to.is_empty() || *key < *to), "{key:?} {from:?} {to:?}");
-            assert!(key.iter().copied().take(leaf.prefix_length()).eq(leaf.prefix()));
+            assert!(key.iter().copied().take(leaf.prefix().count()).eq(leaf.prefix()));
             assert_eq!(
                 leaf::entry_tag(leaf.entry(at)),
-                leaf::key_tag_at(&key, leaf.prefix_length())
+                leaf::key_tag_at(&key, leaf.prefix().count())
             );
         }
         return;

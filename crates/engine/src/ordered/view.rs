@@ -4,11 +4,13 @@ use std::ops::{Bound, Range, RangeBounds};
 
 use super::KeySource;
 use super::cursor::{Cursor, SeekPosition};
+use super::head::{InlineKeyPrefix, RecordContent};
 use super::header::{NodeHeader, Version};
 use super::inner::{Child, InnerNode};
 use super::leaf::{Leaf, LeafPosition};
 use super::memory::{BlockAddress, Memory};
 use super::path_hint::PathHint;
+use super::recent_paths;
 use super::sync::AtomicU64;
 use crate::ids::Location;
 
@@ -31,6 +33,14 @@ impl Root {
     /// Size of a stored root descriptor in allocation units.
     pub const UNITS: u32 = 1;
 
+    /// Iterates over the heights of the inner nodes on a path from the root to a leaf.
+    #[inline]
+    pub fn inner_heights(self) -> impl Iterator<Item = u8> {
+        // An inclusive range would need additional checks in each iteration.
+        (0..self.height).rev().map(|below| below + 1)
+    }
+
+    #[inline]
     pub fn load(memory: Memory<'_>, block: BlockAddress) -> Root {
         let words = memory.words(block);
         let NodeHeader { version, prefix: height, count } = NodeHeader::load(words);
@@ -52,7 +62,18 @@ pub struct LeafLookup<'a> {
     candidates: Range<usize>,
 }
 
-impl LeafLookup<'_> {
+impl<'a> LeafLookup<'a> {
+    /// Completes a search for `key` that reached `leaf` along `path`, and remembers the path.
+    #[inline(always)]
+    fn search_leaf(leaf: Leaf<'a>, path: PathHint, key: &[u8]) -> LeafLookup<'a> {
+        let candidates = leaf.candidate_range(key);
+        let way = path.with_entry_index(candidates.start);
+        if !candidates.is_empty() {
+            recent_paths::remember(leaf.inline_key_prefix(candidates.start), way);
+        }
+        LeafLookup { way, leaf, candidates }
+    }
+
     /// Returns the location of the record that is most likely to contain the key. This is either
     /// the key's own record or a block that packs several elements.
     #[cfg(feature = "server")]
@@ -94,12 +115,52 @@ impl<'a> TreeView<'a> {
     /// Returns the leaf whose key range covers `key`, or `None` if the tree is empty.
     #[inline]
     pub(super) fn leaf_for_key(&self, key: &[u8]) -> Option<Leaf<'a>> {
+        self.leaf_and_path_for_key(key).map(|(leaf, _)| leaf)
+    }
+
+    /// Works like [`leaf_for_key`](TreeView::leaf_for_key), but also returns the path to the leaf.
+    #[inline(always)]
+    pub(super) fn leaf_and_path_for_key(&self, key: &[u8]) -> Option<(Leaf<'a>, PathHint)> {
         let mut node = self.root.top?;
-        for height in (1..=self.root.height).rev() {
+        let mut path = PathHint::UNKNOWN;
+        for height in self.root.inner_heights() {
             let inner = InnerNode::load(self.memory, node, height);
-            node = inner.child(inner.child_index_for(key));
+            let at = inner.child_index_for(key);
+            path.set_child(height, at);
+            node = inner.child(at);
         }
-        Some(Leaf::load(self.memory, node))
+        Some((Leaf::load(self.memory, node), path))
+    }
+
+    /// Finds the entry for `key` through [`recent_paths`]. Returns `None` if a search is needed.
+    #[inline(always)]
+    pub(super) fn find_recent(&self, key: &[u8]) -> Option<LeafLookup<'a>> {
+        let wanted = InlineKeyPrefix::new(key, RecordContent::Plain);
+        let mut way = recent_paths::get(wanted)?;
+        let leaf = Leaf::load_prefetched(self.memory, self.follow(way)?);
+        let has_key =
+            |at: &usize| leaf.inline_key_prefix(*at).compare(wanted).is_some_and(|it| it.is_eq());
+        if !has_key(&way.entry_index()) {
+            // Inserting or removing a neighbour shifts the entry within its leaf.
+            way = way.with_entry_index(leaf.candidate_range(key).find(has_key)?);
+            recent_paths::remember(wanted, way);
+        }
+        let at = way.entry_index();
+        debug_assert!(self.search_reaches(key, &leaf) && leaf.candidate_range(key).contains(&at));
+        Some(LeafLookup { way, leaf, candidates: at..at + 1 })
+    }
+
+    /// Returns whether a full search for `key` ends in `leaf`. Debug builds check hints with it.
+    pub(super) fn search_reaches(&self, key: &[u8], leaf: &Leaf<'_>) -> bool {
+        self.leaf_for_key(key).is_some_and(|found| found.ptr_eq(leaf))
+    }
+
+    /// Looks up one key without reading the log. Returns `None` if the tree is empty.
+    pub fn search(&self, key: &[u8]) -> Option<LeafLookup<'a>> {
+        self.find_recent(key).or_else(|| {
+            let (leaf, path) = self.leaf_and_path_for_key(key)?;
+            Some(LeafLookup::search_leaf(leaf, path, key))
+        })
     }
 
     /// Looks up as many as [`LOOKUP_BATCH_SIZE`] keys, advancing all lookups one level at a time so
@@ -107,9 +168,16 @@ impl<'a> TreeView<'a> {
     pub fn search_batch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Vec<LeafLookup<'a>> {
         let Some(top) = self.root.top else { return Vec::new() };
         let mut searches = Vec::with_capacity(LOOKUP_BATCH_SIZE);
-        searches.extend(keys.map(|key| (key, top, PathHint::UNKNOWN)));
-        for height in (1..=self.root.height).rev() {
-            for (key, node, way) in &mut searches {
+        let mut found = Vec::with_capacity(LOOKUP_BATCH_SIZE);
+        for key in keys {
+            found.push(self.find_recent(key).unwrap_or_else(|| {
+                searches.push((found.len(), key, top, PathHint::UNKNOWN));
+                // The result of the search replaces this placeholder.
+                LeafLookup { way: PathHint::UNKNOWN, leaf: Leaf::default(), candidates: 0..0 }
+            }));
+        }
+        for height in self.root.inner_heights() {
+            for (_, key, node, way) in &mut searches {
                 let inner = InnerNode::load(self.memory, *node, height);
                 let at = inner.separators().child_index_for(key);
                 way.set_child(height, at);
@@ -120,26 +188,31 @@ impl<'a> TreeView<'a> {
                 }
             }
         }
-        let end = |(key, node, way): &(&[u8], Child, PathHint)| {
-            let leaf = Leaf::load(self.memory, *node);
-            LeafLookup { way: *way, leaf, candidates: leaf.candidate_range(key) }
-        };
-        searches.iter().map(end).collect()
+        for (number, key, node, way) in searches {
+            let leaf = Leaf::load_prefetched(self.memory, node);
+            found[number] = LeafLookup::search_leaf(leaf, way, key);
+        }
+        found
     }
 
     /// Prefetches the leaf at the end of the given search path into the CPU cache. Does nothing if
     /// the path is invalid.
     #[inline]
     pub(super) fn prefetch(&self, path_hint: PathHint) {
-        let Some(mut node) = self.root.top else { return };
-        for height in (1..=self.root.height).rev() {
-            if path_hint.child_index_at(height) >= node.size as usize {
-                return;
-            }
-            node =
-                InnerNode::load(self.memory, node, height).child(path_hint.child_index_at(height));
+        if let Some(leaf) = self.follow(path_hint) {
+            Leaf::prefetch(self.memory, leaf);
         }
-        Leaf::prefetch(self.memory, node);
+    }
+
+    /// Returns the leaf at the end of `path`, or `None` if the tree has no such path.
+    #[inline(always)]
+    fn follow(&self, path: PathHint) -> Option<Child> {
+        let mut node = self.root.top?;
+        for height in self.root.inner_heights() {
+            let at = Some(path.child_index_at(height)).filter(|at| *at < node.size as usize)?;
+            node = InnerNode::load(self.memory, node, height).child(at);
+        }
+        Some(node)
     }
 
     /// Returns the location of the record for `key`, or `None` if the key is absent.
@@ -191,7 +264,7 @@ impl<'a> TreeView<'a> {
         };
         let Some(mut node) = self.root.top else { return Ok(0) };
         let mut rank = 0;
-        for height in (1..=self.root.height).rev() {
+        for height in self.root.inner_heights() {
             let inner = InnerNode::load(self.memory, node, height);
             let at = inner.child_index_for(key);
             rank += u64::from(inner.child_entry_counts().take(at).sum::<u32>());
@@ -249,7 +322,7 @@ impl<'a> TreeView<'a> {
     pub fn nth(&self, rank: u64) -> Option<Location> {
         let mut node = self.root.top.filter(|top| rank < u64::from(top.entries))?;
         let mut rank = rank as u32;
-        for height in (1..=self.root.height).rev() {
+        for height in self.root.inner_heights() {
             let mut children = InnerNode::load(self.memory, node, height).children();
             node = children.find(|child| {
                 let is_below = rank < child.entries;

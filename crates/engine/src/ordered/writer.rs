@@ -20,7 +20,7 @@ use super::head::{HEAD_WORDS, InlineKeyPrefix, RecordContent, Target};
 use super::header::{NodeHeader, Version, WITH_HEADS};
 use super::inner::{self, Child, FANOUT, InnerNode, inner_node_size_in_units};
 use super::leaf::{
-    Leaf, first_entry_offset, has_inline_key_prefixes, key_tag_at, leaf_size_in_units,
+    Leaf, entry_tag, first_entry_offset, has_inline_key_prefixes, key_tag_at, leaf_size_in_units,
 };
 use super::memory::{Arena, BlockAddress, PoolKind, copy};
 use super::path_hint::PathHint;
@@ -83,37 +83,47 @@ impl Writer {
     /// tree is empty.
     #[inline]
     pub fn descend(&mut self, key: &[u8]) -> Option<Child> {
-        let suggested = self.follow_suggestion();
-        let is_right =
-            |leaf: &Child| Leaf::load(self.arena.memory(), *leaf).is_key_strictly_inside(key);
-        suggested.filter(is_right).or_else(|| self.search(key))
+        if let Some(child) = self.follow_suggestion()
+            && let leaf = Leaf::load_prefetched(self.arena.memory(), child)
+            && leaf.is_key_strictly_inside(key)
+        {
+            debug_assert!(self.view().search_reaches(key, &leaf));
+            return Some(child);
+        }
+        self.search(key)
     }
 
     /// Finds the entry for `key` that points to `location` and records the path to it. Returns the
     /// leaf and the entry's index.
     #[inline]
     pub fn descend_to_record(&mut self, key: &[u8], location: Location) -> Option<(Child, usize)> {
-        let entry_in = |writer: &Writer, leaf: Option<Child>| {
-            Some((leaf?, Leaf::load(writer.arena.memory(), leaf?).find(key, location)?))
-        };
-        let suggested = self.follow_suggestion();
-        entry_in(self, suggested).or_else(|| {
-            let leaf = self.search(key);
-            entry_in(self, leaf)
-        })
+        let hinted = self.suggested.entry_index();
+        if let Some(child) = self.follow_suggestion() {
+            let leaf = Leaf::load_prefetched(self.arena.memory(), child);
+            // An earlier change may have shifted the entry within its leaf.
+            let is_unmoved = leaf.has_record_at(hinted, key, location);
+            if let Some(at) = is_unmoved.then_some(hinted).or_else(|| leaf.find(key, location)) {
+                debug_assert!(self.view().search_reaches(key, &leaf));
+                debug_assert_eq!(leaf.find(key, location), Some(at));
+                return Some((child, at));
+            }
+        }
+        let child = self.search(key)?;
+        Some((child, Leaf::load(self.arena.memory(), child).find(key, location)?))
     }
 
     /// Follows the path hint and records the path. Returns `None` if the hint does not lead to a
     /// leaf.
-    #[inline]
+    #[inline(always)]
     fn follow_suggestion(&mut self) -> Option<Child> {
         let way = std::mem::replace(&mut self.suggested, PathHint::UNKNOWN);
         self.path.clear();
         let mut node = self.root.top?;
-        for height in (1..=self.root.height).rev() {
+        let memory = self.arena.memory();
+        for height in self.root.inner_heights() {
             let at = Some(way.child_index_at(height)).filter(|at| *at < node.size as usize)?;
             self.path.push(PathStep { node, at });
-            node = InnerNode::load(self.arena.memory(), node, height).child(at);
+            node = InnerNode::load(memory, node, height).child(at);
         }
         Some(node)
     }
@@ -121,7 +131,7 @@ impl Writer {
     fn search(&mut self, key: &[u8]) -> Option<Child> {
         self.path.clear();
         let mut node = self.root.top?;
-        for height in (1..=self.root.height).rev() {
+        for height in self.root.inner_heights() {
             let inner = InnerNode::load(self.arena.memory(), node, height);
             let at = inner.child_index_for(key);
             self.path.push(PathStep { node, at });
@@ -160,6 +170,40 @@ impl Writer {
 
     pub fn discard_leaf(&mut self, leaf: Child) {
         self.discard(leaf.block, leaf_size_in_units(self.header(leaf.block)));
+    }
+
+    /// Points entry `at`, which belongs to `key`, to a new record. Returns the updated leaf.
+    #[inline]
+    pub fn replace_entry(
+        &mut self,
+        mut leaf: Child,
+        at: usize,
+        key: &[u8],
+        target: Target,
+    ) -> Child {
+        let old = self.header(leaf.block);
+        let has_heads = has_inline_key_prefixes(old);
+        if !has_heads && target.content != RecordContent::Plain {
+            return self.splice(leaf, at, 1, Some((key, target)));
+        }
+        let version = self.version();
+        if old.version != version {
+            let units = leaf_size_in_units(old);
+            self.garbage.retire(leaf.block, units, version);
+            leaf.block = self.arena.duplicate(PoolKind::Leaves, leaf.block, units);
+        }
+        let words = self.arena.memory().words(leaf.block);
+        NodeHeader { version, ..old }.store(words);
+        let (entries, heads) = words[first_entry_offset(old)..].split_at(leaf.entries as usize);
+        entries[at].store(entry_tag(entries[at].load(Relaxed)) | target.location.bits(), Relaxed);
+        if has_heads {
+            let stored = &heads.as_chunks::<HEAD_WORDS>().0[at];
+            let head = InlineKeyPrefix::new(key, target.content);
+            leaf.elements -= InlineKeyPrefix::load(stored).element_count();
+            leaf.elements += head.element_count();
+            head.store(stored);
+        }
+        leaf
     }
 
     /// Edits a leaf at index `at`. Deletes the entry there if `removed` is 1 rather than 0, and
@@ -232,11 +276,7 @@ impl Writer {
         let before = leaf.entries as usize;
         let count = before - removed.len() + usize::from(added.is_some());
         let new = NodeHeader { version: self.version(), count: count as u8 | WITH_HEADS, ..old };
-        let block = if new == old {
-            leaf.block
-        } else {
-            self.arena.allocate_block(PoolKind::Leaves, leaf_size_in_units(new))
-        };
+        let block = self.arena.allocate_block(PoolKind::Leaves, leaf_size_in_units(new));
         let from = self.arena.memory().words(leaf.block);
         let to = self.arena.memory().words(block);
         let start = first_entry_offset(old);
@@ -248,22 +288,18 @@ impl Writer {
             .iter()
             .map(|head| InlineKeyPrefix::load(head).element_count());
         let mut elements = leaf.elements - lost.sum::<u64>();
-        if new != old {
-            new.store(to);
-            copy(&from[1..start + at], &to[1..start + at]);
-            copy(&from[start + removed.end..start + before], &to[start + behind..start + count]);
-            copy(old_heads[..at].as_flattened(), new_heads[..at].as_flattened());
-            copy(old_heads[removed.end..].as_flattened(), new_heads[behind..].as_flattened());
-        }
+        new.store(to);
+        copy(&from[1..start + at], &to[1..start + at]);
+        copy(&from[start + removed.end..start + before], &to[start + behind..start + count]);
+        copy(old_heads[..at].as_flattened(), new_heads[..at].as_flattened());
+        copy(old_heads[removed.end..].as_flattened(), new_heads[behind..].as_flattened());
         if let Some((key, Target { location, content })) = added {
             let head = InlineKeyPrefix::new(key, content);
             to[start + at].store(key_tag_at(key, old.prefix.into()) | location.bits(), Relaxed);
             head.store(&new_heads[at]);
             elements += head.element_count();
         }
-        if new != old {
-            self.discard(leaf.block, leaf_size_in_units(old));
-        }
+        self.discard(leaf.block, leaf_size_in_units(old));
         Child::leaf(block, count, elements)
     }
 
@@ -307,16 +343,20 @@ impl Writer {
     /// copy otherwise.
     #[inline]
     pub fn make_inner_node_writable(&mut self, node: Child, height: u8) -> Child {
+        let is_private = self.header(node.block).version == self.version();
+        if is_private { node } else { Child { block: self.copy_inner_node(node, height), ..node } }
+    }
+
+    /// Copies a published inner node into the current version, and retires the original.
+    #[inline(never)]
+    fn copy_inner_node(&mut self, node: Child, height: u8) -> BlockAddress {
         let version = self.version();
-        if self.header(node.block).version == version {
-            return node;
-        }
         let units = inner_node_size_in_units(node.size as usize, height);
         let block = self.arena.allocate_block(PoolKind::Inner, units);
         let memory = self.arena.memory();
         InnerNode::load(memory, node, height).copy_to(version, memory.words(block));
         self.garbage.retire(node.block, units, version);
-        Child { block, ..node }
+        block
     }
 
     /// Replaces the child at the end of the search path and updates its ancestors up to the root.

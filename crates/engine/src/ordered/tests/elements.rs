@@ -19,6 +19,8 @@ fn compare(tree: &Tree, log: &Log, model: &BTreeMap<Vec<u8>, Target>, absent: &[
         let ((location, _), number) = view.nth_element(before - 1).expect("it exists");
         assert_eq!((location, number as u64), (target.location, count - 1));
         assert!(view.contains(key, target.location));
+        let found = view.search(key).expect("the tree is not empty");
+        assert!(found.candidate_locations().any(|it| it == target.location));
     }
     assert_eq!(view.nth_element(before), None);
     for key in absent {
@@ -85,4 +87,67 @@ fn the_blocks_of_small_collections_are_found_without_a_read() {
         batch.view().floor_entry(&element(number % 1000, !number), &log).unwrap();
     }
     assert_eq!(log.reads.get(), 0);
+}
+
+fn insert_blocks(tree: &Tree, log: &mut Log, numbers: impl IntoIterator<Item = u64>) {
+    let mut batch = tree.begin_batch();
+    for key in numbers.into_iter().map(u64::to_be_bytes) {
+        let target = Target { location: log.append(&key), content: RecordContent::Block(9) };
+        batch.insert(&key, target, log).expect("the log can be read");
+    }
+    batch.commit();
+}
+
+#[test]
+fn a_remembered_path_is_used_only_while_it_leads_to_its_key() {
+    let tree = Tree::new();
+    let mut log = Log::default();
+    insert_blocks(&tree, &mut log, (0..200).step_by(2));
+    let key = 100_u64.to_be_bytes();
+    let guard = pin();
+    let recent = |tree: &Tree| tree.view(&guard).find_recent(&key)?.candidate_locations().next();
+    let remove = |number: u64, log: &Log| {
+        let mut batch = tree.begin_batch();
+        assert!(batch.remove(&number.to_be_bytes(), log).unwrap().is_some());
+        batch.commit();
+    };
+    let read = tree.view(&guard).floor_entry(&101_u64.to_be_bytes(), &log);
+    let ((old, _), _) = read.unwrap().unwrap();
+    assert_eq!(recent(&tree), Some(old));
+
+    let moved = log.append(&key);
+    assert!(tree.relocate(&key, old, moved));
+    assert_eq!(recent(&tree), Some(moved));
+    remove(98, &log);
+    assert_eq!(recent(&tree), Some(moved), "the entry has shifted within its leaf");
+
+    let other = Tree::new();
+    insert_blocks(&other, &mut log, (1..200).step_by(2));
+    assert_eq!(recent(&other), None);
+    remove(100, &log);
+    assert_eq!(recent(&tree), None);
+}
+
+#[test]
+fn a_batch_of_remembered_and_searched_keys_replaces_the_right_entries() {
+    let tree = Tree::new();
+    let mut log = Log::default();
+    insert_blocks(&tree, &mut log, 0..3_000);
+    let guard = pin();
+    let before = tree.view(&guard);
+    let keys: Vec<_> = (0..30).map(|number| u64::to_be_bytes(number * 20)).collect();
+    before.search_batch(keys.iter().step_by(3).map(|key| &key[..]));
+    let found = before.search_batch(keys.iter().map(|key| &key[..]));
+    let mut batch = tree.begin_batch();
+    for (key, search) in keys.iter().zip(&found) {
+        let old = search.candidate_locations().next().unwrap();
+        let new = Target { location: log.append(key), content: RecordContent::Block(10) };
+        batch.set_path_hint(search.way);
+        assert!(batch.replace_record(key, old, new));
+        assert_eq!(batch.view().find(key, &log), Ok(Some(new.location)));
+        assert_eq!(before.find(key, &log), Ok(Some(old)), "readers keep the published leaf");
+    }
+    assert_eq!(batch.view().count_elements_before(&[255], &log), Ok(3_000 * 9 + 30));
+    batch.commit();
+    check(&tree, &log);
 }
