@@ -93,8 +93,10 @@ impl StoreContents {
         number: KeyspaceNumber,
         guard: &'g Guard,
     ) -> Result<&'g KeyspaceState> {
-        let keyspace = self.keyspaces.get(number, guard);
-        keyspace.map(|keyspace| &**keyspace).ok_or(Error::NoKeyspace { number })
+        let Some(keyspace) = self.keyspaces.get(number, guard) else {
+            return Err(Error::NoKeyspace { number });
+        };
+        Ok(keyspace.as_ref())
     }
 
     /// Calls `take` with the record for `key`. Returns `None` if the key is absent or has expired.

@@ -11,7 +11,7 @@ use crate::disk::DiskFile;
 use crate::ids::{Location, SegmentSlot};
 use crate::log::Segments;
 use crate::reclaim::Guard;
-use crate::record::PlainSetRecord;
+use crate::record::{Header, PlainSetRecord};
 
 /// Number of records that are loaded into the CPU cache together.
 pub const PREFETCH_GROUP: usize = 32;
@@ -83,6 +83,22 @@ impl<'g> MappedRecords<'g> {
         let start = bytes.get(place.offset() as usize..)?;
         let taken = take(PlainSetRecord::decode_and_verify(start, segment.salt, place.offset())?);
         (!file.has_faulted()).then_some(taken)
+    }
+
+    /// Returns the length of the record at `location` if it belongs to `key`. Like
+    /// [`Segment::match_key`], this needs no checksum for a match. `None` does not prove a
+    /// mismatch, so the caller must then fall back to that method.
+    #[inline]
+    pub fn length_if_key_matches(&mut self, location: Location, key: &[u8]) -> Option<u64> {
+        let Mapped { segment, file, bytes } = self.mapped(location)?;
+        if segment.needs_cache_lookup() {
+            return None;
+        }
+        let bytes = bytes.get(location.offset() as usize..)?;
+        let header = Header::decode(bytes).ok()?;
+        let length = header.record_length();
+        let is_match = bytes.get(header.key_range())? == key && length <= bytes.len() as u64;
+        (is_match && !file.has_faulted()).then_some(length)
     }
 
     #[inline]

@@ -32,6 +32,9 @@ use crate::store::write::superseded::{find_colliding_tags, find_superseded_chang
 /// This is needed in a large batch, where the leaves loaded by the earlier lookup have already been
 /// evicted from the CPU cache.
 const PREFETCH_DISTANCE: usize = 4;
+/// A batch with at most this many changes is applied without prefetching. Its leaves take about
+/// 1 KiB each at most, so they should still be in the CPU's second-level cache.
+const MAX_CHANGES_WITHOUT_PREFETCH: usize = 256;
 
 impl StoreContents {
     /// Applies changes to the index once their records are as durable as required.
@@ -70,12 +73,15 @@ impl StoreContents {
         let mut indexes = self.lock_indexes(changes.clone().map(|(_, change)| change), guard);
         let mut all_replaced = Vec::with_capacity(superseded.len());
         let shared = find_colliding_tags(changes.clone().map(|(_, change)| change), &superseded);
+        let should_prefetch = superseded.len() > MAX_CHANGES_WITHOUT_PREFETCH;
         let mut later = changes.clone().map(|(_, change)| change).skip(PREFETCH_DISTANCE);
         for ((key, mut change), is_superseded) in changes.clone().zip(superseded) {
             // If two keys in the batch share a hash tag, the existing entry could belong to either,
             // so its record must be read.
             change.is_blind &= shared.binary_search(&change.hash.tag()).is_err();
-            if let Some(later) = later.next().filter(|later| later.way != PathHint::UNKNOWN) {
+            if should_prefetch
+                && let Some(later) = later.next().filter(|later| later.way != PathHint::UNKNOWN)
+            {
                 indexes.iter().for_each(|index| index.prefetch(&later));
             }
             all_replaced.push(match indexes.iter_mut().find(|it| it.is_of(&change)) {

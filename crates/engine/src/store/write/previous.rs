@@ -16,7 +16,7 @@ use crate::keyspaces::key_index::{KeyIndex, find_matching_candidate};
 use crate::keyspaces::{KeyspaceState, blind};
 use crate::log::Segment;
 use crate::log::segment::MappedRecords;
-use crate::ordered::{LeafLookup, PathHint, Tree};
+use crate::ordered::{LeafLookup, PathHint};
 use crate::reclaim::Guard;
 use crate::replicated::tables::Replicas;
 use crate::store::contents::{StoreContents, retry_if_file_missing};
@@ -98,8 +98,17 @@ pub fn find(
     wanted: LookupKey<'_>,
 ) -> Result<PreviousRecord> {
     let (keyspace, hash, key) = wanted;
-    let record = retry_if_file_missing(|| contents.find(guard, keyspace, hash, key))?;
-    Ok(PreviousRecord { hash, record, way: PathHint::UNKNOWN, is_blind: false })
+    let without_hint =
+        |record| PreviousRecord { hash, record, way: PathHint::UNKNOWN, is_blind: false };
+    let KeyIndex::Ordered(tree) = &keyspace.index else {
+        return retry_if_file_missing(|| contents.find(guard, keyspace, hash, key))
+            .map(without_hint);
+    };
+    retry_if_file_missing(|| {
+        let Some(search) = tree.view(guard).search(key) else { return Ok(without_hint(None)) };
+        let mut records = MappedRecords::new(&contents.segments, guard);
+        confirm(contents, guard, &mut records, wanted, &search)
+    })
 }
 
 /// Looks up at most [`LOOKUP_BATCH_SIZE`](crate::ordered::LOOKUP_BATCH_SIZE) keys and appends the
@@ -116,16 +125,21 @@ pub fn find_previous_records(
         KeyIndex::Hashed(_) => None,
     });
     let is_searched = |wanted: &LookupKey<'_>| ordered.is_some_and(|it| it.0 == wanted.0.number);
-    let searches = ordered.map(|(_, tree)| {
+    let searches = ordered.map_or_else(Vec::new, |(_, tree)| {
         let keys = keys.iter().filter(|wanted| is_searched(wanted)).map(|(.., key)| *key);
-        search_and_prefetch(contents, guard, tree, keys)
+        tree.view(guard).search_batch(keys)
     });
-    let mut searches = searches.unwrap_or_default().into_iter();
+    let mut records = MappedRecords::new(&contents.segments, guard);
+    for search in &searches {
+        search.candidate_locations().for_each(|location| records.prefetch(location));
+    }
+    let mut searches = searches.iter();
     for wanted in keys {
         let search = if is_searched(wanted) { searches.next() } else { None };
         // On error, fall back to an individual lookup, because compaction may have just moved the
         // record.
-        let confirmed = search.and_then(|search| confirm(contents, guard, *wanted, &search).ok());
+        let confirmed =
+            search.and_then(|search| confirm(contents, guard, &mut records, *wanted, search).ok());
         found.push(match confirmed {
             Some(previous) => previous,
             None => find(contents, guard, *wanted)?,
@@ -134,30 +148,20 @@ pub fn find_previous_records(
     Ok(())
 }
 
-/// Looks up a batch of keys in a tree and prefetches their candidate records.
-pub fn search_and_prefetch<'g, 'k>(
-    contents: &'g StoreContents,
-    guard: &'g Guard,
-    tree: &'g Tree,
-    keys: impl Iterator<Item = &'k [u8]>,
-) -> Vec<LeafLookup<'g>> {
-    let searches = tree.view(guard).search_batch(keys);
-    let mut records = MappedRecords::new(&contents.segments, guard);
-    searches
-        .iter()
-        .flat_map(LeafLookup::candidate_locations)
-        .for_each(|place| records.prefetch(place));
-    searches
-}
-
+/// Reads the candidate records of a search to determine which of them, if any, belongs to the key.
 fn confirm(
     contents: &StoreContents,
     guard: &Guard,
+    records: &mut MappedRecords<'_>,
     (_, hash, key): LookupKey<'_>,
     search: &LeafLookup<'_>,
 ) -> Result<PreviousRecord> {
     let mut length = 0;
     let location = find_matching_candidate(search.candidate_locations(), |location| {
+        if let Some(found) = records.length_if_key_matches(location, key) {
+            length = found;
+            return Ok(true);
+        }
         let found = contents.metadata_if_key_matches(location, key, guard)?;
         length = found.map_or(0, |found| found.length);
         Ok::<_, crate::Error>(found.is_some())
