@@ -155,8 +155,16 @@ pub fn encode(entries: &[CatalogEntry]) -> Vec<u8> {
 /// # Errors
 /// Fails if the bytes are malformed.
 pub fn decode(stored: &[u8]) -> Result<Vec<CatalogEntry>, DumpError> {
+    decode_with_limit(stored, MAX_VALUE_LENGTH)
+}
+
+/// Decodes a stored catalog, or a `FUNCTION DUMP` payload that expands to at most `max_bytes`.
+///
+/// # Errors
+/// Fails if the bytes are malformed, or with [`DumpError::Unsupported`] if they expand further.
+pub fn decode_with_limit(stored: &[u8], max_bytes: usize) -> Result<Vec<CatalogEntry>, DumpError> {
     let Some(mut rest) = stored.strip_prefix(MAGIC) else {
-        return rdb::decode_functions(stored, MAX_BYTES);
+        return rdb::decode_functions(stored, max_bytes);
     };
     let mut entries = Vec::new();
     while !rest.is_empty() {
@@ -217,6 +225,16 @@ mod tests {
         assert_eq!(decode(&rdb::encode_functions(&entries)).unwrap(), entries);
         let arguments = index().to_arguments();
         assert_eq!(IndexEntry::from_arguments(arguments.iter().map(Vec::as_slice)), Some(index()));
+    }
+
+    #[test]
+    fn the_limit_of_a_payload_covers_all_entries_including_empty_ones() {
+        for (count, length) in [(10, 1000), (100, 0)] {
+            let entries = vec![CatalogEntry::Library(vec![b'-'; length]); count];
+            let payload = rdb::encode_functions(&entries);
+            assert_eq!(decode_with_limit(&payload, 20_000).unwrap(), entries);
+            assert!(matches!(decode_with_limit(&payload, 2000), Err(DumpError::Unsupported)));
+        }
     }
 
     #[test]

@@ -21,25 +21,35 @@ pub fn encode_functions(entries: &[CatalogEntry]) -> Vec<u8> {
     seal(out, VERSION)
 }
 
-/// Decodes the libraries in a `FUNCTION DUMP` payload, each of which may be at most
-/// `max_string_bytes` bytes.
+/// Decodes the libraries in a `FUNCTION DUMP` payload.
 ///
 /// # Errors
-/// Fails if the payload is malformed or contains anything other than libraries.
-pub fn decode_functions(
-    payload: &[u8],
-    max_string_bytes: usize,
-) -> Result<Vec<CatalogEntry>, DumpError> {
+/// Fails if the payload is malformed or contains anything other than libraries. Returns
+/// [`DumpError::Unsupported`] if the decoded entries would take more than `max_bytes` in total.
+pub fn decode_functions(payload: &[u8], max_bytes: usize) -> Result<Vec<CatalogEntry>, DumpError> {
+    let mut remaining = max_bytes;
     let (mut rest, _) = verify(payload)?;
     let mut entries = Vec::new();
     while let Some((kind, body)) = rest.split_first() {
         if *kind != FUNCTION {
             return Err(DumpError::NotAFunction);
         }
-        let mut reader = Reader::new(body, max_string_bytes);
-        entries.push(catalog_entry_from_library(
-            reader.read_string().ok_or(DumpError::Format)?.into_owned(),
-        ));
+        let mut reader = Reader::new(body, remaining);
+        let entry = match reader.read_string() {
+            Some(code) => {
+                remaining -= code.len();
+                catalog_entry_from_library(code.into_owned())
+            }
+            None if reader.exceeded_length_limit() => return Err(DumpError::Unsupported),
+            None => return Err(DumpError::Format),
+        };
+        let strings = match &entry {
+            CatalogEntry::Library(_) => 0,
+            CatalogEntry::Index(index) => index.aliases.len() + index.words.len(),
+        };
+        let overhead = size_of::<CatalogEntry>() + strings * size_of::<Vec<u8>>();
+        remaining = remaining.checked_sub(overhead).ok_or(DumpError::Unsupported)?;
+        entries.push(entry);
         rest = reader.remaining_bytes();
     }
     Ok(entries)

@@ -23,6 +23,8 @@ const COMMAND: &str = "local command = ";
 /// Maximum size in bytes of a function library that encodes an index definition. It suffices even
 /// if the index has the maximum number of aliases and every byte is escaped.
 const LONGEST: usize = 4 << 20;
+/// An upper bound on the number of arguments or aliases of a valid index definition.
+const MAX_STRINGS: usize = 1 << 17;
 
 /// Converts library code into a catalog entry, recognizing libraries that encode an index
 /// definition.
@@ -56,7 +58,11 @@ fn read_index(code: &[u8]) -> Option<IndexEntry> {
     let strings = |start: &str| {
         let mut lines = str::from_utf8(code).ok()?.lines();
         let list = lines.find_map(|line| line.strip_prefix(start))?;
-        list.split('"').skip(1).step_by(2).map(unescape).collect::<Option<Vec<Vec<u8>>>>()
+        let literals = list.split('"').skip(1).step_by(2);
+        if literals.clone().count() > MAX_STRINGS {
+            return None;
+        }
+        literals.map(unescape).collect::<Option<Vec<Vec<u8>>>>()
     };
     let aliases = strings(ALIASES)?.into_iter().collect();
     let mut command = strings(COMMAND)?.into_iter();
