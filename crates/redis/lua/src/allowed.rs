@@ -69,6 +69,7 @@ const ALLOWED: [Allowed; 6] = [
                     select setmetatable tonumber tostring type coroutine math os string table",
         guarded: &[
             ("collectgarbage", guards::collect_garbage),
+            ("load", guards::call_and_propagate_stop),
             ("loadstring", guards::guarded_loadstring),
             ("pcall", guards::call_and_propagate_stop),
             ("rawset", guards::guarded_rawset),

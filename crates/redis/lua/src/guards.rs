@@ -14,11 +14,11 @@
 //!
 //! | functions | why they need a guard |
 //! |---|---|
-//! | `pcall` `coroutine.resume` | they would catch the error that stops the script |
+//! | `pcall` `load` `coroutine.resume` | they would catch the error that stops the script |
 //! | `coroutine.*` | each coroutine counts instructions from zero, and running out of memory for its arguments would abort the process |
 //! | `unpack` | its check of the result count overflows |
 //! | `string.rep` `table.insert` … | they can run for a long time without executing instructions |
-//! | `loadstring` | it compiles source text of any length |
+//! | `loadstring` | it compiles source text without executing instructions |
 //! | `rawset` `table.insert` | they bypass the metatables that protect the sandbox's tables |
 
 #![expect(clippy::multiple_unsafe_ops_per_block, reason = "functions of C, line by line")]
@@ -39,8 +39,6 @@ const STEPS_PER_RESUME: usize = WORK_INTERVAL / 100;
 pub(crate) const BYTES_COPIED_PER_STEP: usize = 64;
 /// Number of compared string bytes that count as one step of work.
 const BYTES_COMPARED_PER_STEP: usize = 4;
-/// How many times longer it takes to compile source text than to read a string of the same length.
-const COMPILE_COST_FACTOR: usize = 16;
 /// Maximum number of values that a C function can return to Lua.
 const MAX_RESULTS: i64 = 8000;
 /// Lists up to this length are sorted without charging each comparison to the script's work budget.
@@ -351,10 +349,6 @@ pub(crate) unsafe extern "C-unwind" fn guarded_loadstring(state: *mut lua_State)
     unsafe {
         let mut length = 0;
         ffi::luaL_checklstring(state, 1, &mut length);
-        let shared = script_state_from_upvalue(state, SHARED);
-        if shared.memory.exceeds_allocation_limit(length.saturating_mul(COMPILE_COST_FACTOR)) {
-            shared.stop();
-        }
         charge_steps(state, SHARED, length);
         call(state, ORIGINAL)
     }

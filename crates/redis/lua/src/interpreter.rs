@@ -7,7 +7,7 @@ use std::panic::resume_unwind;
 use std::rc::Rc;
 
 use aryavarth_resp::{Args, Protocol, Reply};
-use mlua::{ChunkMode, Lua, LuaOptions, RegistryKey, StdLib, String as LuaString, Value, ffi};
+use mlua::{Function, Lua, LuaOptions, RegistryKey, StdLib, String as LuaString, Value, ffi};
 
 use crate::convert;
 use crate::host::Host;
@@ -26,8 +26,8 @@ const MAX_COMPILED: usize = 4096;
 /// Maximum number of cached libraries, including superseded versions. The cache is cleared when it
 /// is full.
 const MAX_LIBRARIES: usize = 1024;
-/// Maximum length of a script or library, in bytes. Lua's parser cannot be interrupted, and it
-/// counts some characters in an `int` that can overflow (CVE-2025-46819).
+/// Maximum length of a script or library, in bytes. Lua's parser counts some characters in an `int`
+/// that can overflow (CVE-2025-46819).
 pub const MAX_CODE_LEN: usize = 16 << 20;
 /// Maximum memory that an interpreter retains between scripts, in bytes. It is further capped at
 /// half of the interpreter's limit.
@@ -86,6 +86,8 @@ pub struct Interpreter {
     scripts: BTreeMap<String, RegistryKey>,
     /// The functions of each loaded library, keyed by the hash of the library's code.
     libraries: HashMap<String, HashMap<String, RegistryKey>>,
+    /// Total length of the function names in `libraries`, which Lua's allocator does not see.
+    name_bytes: usize,
     runner: Runner,
     /// The chunk name and line number at which the last error was raised.
     place: Rc<Cell<Option<(String, i64)>>>,
@@ -144,7 +146,7 @@ impl Interpreter {
             ("bit", bits::create_bit_library(&lua)?),
         ];
         let loading = redis::create_load_time_redis_table(&lua, &shared)?;
-        let sandbox = Sandbox::new(&lua, libraries, loading)?;
+        let sandbox = Sandbox::new(&lua, &shared, libraries, loading)?;
         let runner = Runner::new(&lua, sandbox.visible_globals(), &handler)?;
         add_ballast(&lua)?;
         lua.gc_set_pause(COLLECT_AT);
@@ -164,6 +166,7 @@ impl Interpreter {
             sandbox,
             scripts: BTreeMap::new(),
             libraries: HashMap::new(),
+            name_bytes: 0,
             runner,
             place,
             limit,
@@ -175,7 +178,20 @@ impl Interpreter {
 
     /// Returns the memory used by scripts and their functions, in bytes.
     pub fn memory_usage(&self) -> usize {
-        self.shared.memory.used_bytes()
+        self.shared.memory.used_bytes() + self.name_bytes
+    }
+
+    /// Frees all garbage, and returns the remaining [memory usage](Interpreter::memory_usage).
+    pub fn measure_live_memory(&self) -> usize {
+        self.lua.expire_registry_values();
+        // One collection only halves Lua's oversized stack, string table and string buffer.
+        loop {
+            let before = self.memory_usage();
+            let collected = self.shared.memory.run_gc(|| self.lua.gc_collect());
+            if collected.is_err() || self.memory_usage() >= before {
+                return self.memory_usage();
+            }
+        }
     }
 
     /// Returns whether the interpreter uses too much memory to be kept for later scripts.
@@ -192,30 +208,52 @@ impl Interpreter {
     /// Compiles a script and caches the result.
     ///
     /// # Errors
-    /// Returns the compiler's message if the script is invalid.
-    pub fn compile(&mut self, script: &Script) -> Result<(), String> {
-        self.compiled(script).map(drop)
+    /// Fails if the script is invalid or the host stops the compilation.
+    pub fn compile(&mut self, script: &Script, host: &mut dyn Host) -> Result<(), RunError> {
+        self.compiled(script, host).map(drop)
     }
 
     /// Returns the Lua registry index of a script, compiling it first if it is not cached.
-    fn compiled(&mut self, script: &Script) -> Result<c_int, String> {
+    fn compiled(&mut self, script: &Script, host: &mut dyn Host) -> Result<c_int, RunError> {
         if let Some(key) = self.scripts.get(script.sha()) {
             return Ok(key.id());
         }
-        check_length(script.code())?;
+        check_length(script.code()).map_err(|text| RunError::new(format!("ERR {text}")))?;
         if self.scripts.len() >= MAX_COMPILED {
             self.scripts.clear();
             self.lua.expire_registry_values();
         }
-        let chunk = self.lua.load(script.code()).set_name("@user_script");
-        let compiled = chunk.set_mode(ChunkMode::Text).into_function();
+        let compiled = self.parse(script.code(), "@user_script", host).ok_or(RunError::Stopped)?;
         let key = compiled.and_then(|function| self.lua.create_registry_value(function));
         let key = key.map_err(|error| {
-            format!("Error compiling script (new function): {}", error_message(&error))
+            let message = error_message(&error);
+            RunError::new(format!("ERR Error compiling script (new function): {message}"))
         })?;
         let place = key.id();
         self.scripts.insert(script.sha().to_owned(), key);
         Ok(place)
+    }
+
+    /// Compiles source text. Returns `None` if the host stops the compilation.
+    fn parse(
+        &self,
+        code: &[u8],
+        name: &str,
+        host: &mut dyn Host,
+    ) -> Option<mlua::Result<Function>> {
+        self.shared.memory.begin_script(usize::MAX);
+        self.supervised(host, || self.sandbox.compile(&self.lua, code, name))
+    }
+
+    /// Runs `work` under the control of `host`. Returns `None` if the work was stopped.
+    #[inline]
+    fn supervised<R>(&self, host: &mut dyn Host, work: impl FnOnce() -> R) -> Option<R> {
+        let outcome = self.shared.host.set_scoped(host, work);
+        let is_stopped = self.shared.finish_script();
+        if let Some(panic) = self.shared.panic.take() {
+            resume_unwind(panic);
+        }
+        (!is_stopped).then_some(outcome)
     }
 
     /// Runs a script and writes its reply.
@@ -230,8 +268,7 @@ impl Interpreter {
         host: &mut dyn Host,
         reply: &mut Reply<'_>,
     ) -> Result<(), RunError> {
-        let function = self.compiled(script);
-        let function = function.map_err(|text| RunError::new(format!("ERR {text}")))?;
+        let function = self.compiled(script, host)?;
         self.run((function, ScriptInput::Globals(keys, args)), script.sha(), host, reply)
     }
 
@@ -283,19 +320,12 @@ impl Interpreter {
         self.shared.protocol.set(Protocol::Two);
         self.place.set(None);
         self.shared.memory.begin_script(host.longest_block());
-        let outcome = self.shared.host.set_scoped(host, || {
+        let outcome = self.supervised(host, || {
             // SAFETY: the function is in the registry of `lua`, and no other function is running,
             // because that would require a borrow of the interpreter.
             unsafe { self.runner.run(&self.lua, &self.shared, call, reply) }
         });
-        let is_stopped = self.shared.finish_script();
-        if let Some(panic) = self.shared.panic.take() {
-            resume_unwind(panic);
-        }
-        if is_stopped {
-            return Err(RunError::Stopped);
-        }
-        outcome.map_err(|failure| match failure {
+        outcome.ok_or(RunError::Stopped)?.map_err(|failure| match failure {
             RunFailure::Raised(error) => raised(&error),
             RunFailure::Message(message) => RunError::new(format!("ERR {message}")),
         })
@@ -329,12 +359,12 @@ impl Interpreter {
         host: &mut dyn Host,
     ) -> Result<Vec<FunctionInfo>, String> {
         check_length(library.code())?;
-        let chunk = self.lua.load(skip_first_line(library.code())).set_name("@user_function");
-        let chunk = chunk.set_mode(ChunkMode::Text);
-        let chunk = chunk.set_environment(self.sandbox.function_globals().clone());
-        let function = chunk.into_function();
-        let function = function
+        let function = self
+            .parse(skip_first_line(library.code()), "@user_function", host)
+            .ok_or("Error compiling function: FUNCTION LOAD timeout")?
             .map_err(|error| format!("Error compiling function: {}", error_message(&error)))?;
+        let globals = self.sandbox.function_globals().clone();
+        function.set_environment(globals).map_err(|error| error.to_string())?;
         let function = self.lua.create_registry_value(function);
         let function = function.map_err(|error| error.to_string())?;
         self.shared.registered.borrow_mut().clear();
@@ -357,6 +387,7 @@ impl Interpreter {
         }
         if self.libraries.len() >= MAX_LIBRARIES {
             self.libraries.clear();
+            self.name_bytes = 0;
             self.lua.expire_registry_values();
         }
         let mut functions = HashMap::new();
@@ -367,6 +398,7 @@ impl Interpreter {
             functions.insert(info.name.clone(), key);
             infos.push(info);
         }
+        self.name_bytes += infos.iter().map(|info| info.name.len()).sum::<usize>();
         self.libraries.insert(library.sha.clone(), functions);
         Ok(infos)
     }

@@ -26,6 +26,14 @@ pub struct FunctionInfo {
     pub flags: Flags,
 }
 
+impl FunctionInfo {
+    /// Returns the size of this value and its strings, in bytes.
+    pub fn memory_usage(&self) -> usize {
+        let description = self.description.as_ref().map_or(0, String::capacity);
+        size_of::<FunctionInfo>() + self.name.capacity() + description
+    }
+}
+
 impl Library {
     /// Creates a library from its source code, taking the name from the shebang line.
     ///

@@ -134,6 +134,11 @@ impl MemoryTracker {
         self.used.get()
     }
 
+    /// Returns the number of bytes that can still be allocated within the limit.
+    pub(crate) fn remaining_bytes(&self) -> usize {
+        self.limit.saturating_sub(self.used.get())
+    }
+
     /// Returns whether memory usage exceeds the limit, in which case the caller must raise an
     /// error.
     pub(crate) fn is_over_limit(&self) -> bool {
@@ -182,7 +187,7 @@ impl MemoryTracker {
     /// Returns the maximum size, in bytes, of a Rust buffer whose contents will be copied into a
     /// Lua value.
     pub(crate) fn max_buffer_size(&self) -> usize {
-        (self.limit.saturating_sub(self.used.get()) / 2).min(self.allowed.get())
+        (self.remaining_bytes() / 2).min(self.allowed.get())
     }
 
     /// Returns whether `size` exceeds the host's limit for a single allocation, regardless of how

@@ -167,6 +167,11 @@ impl ScriptState {
         self.instructions.set(instructions);
         // The instruction count for a full check has not been reached yet. The hook fires this
         // early only when individual instructions may be slow, so check just the elapsed time.
+        self.poll_time_limit()
+    }
+
+    /// Asks the host whether the script has run out of time, and returns `true` if it must stop.
+    pub(crate) fn poll_time_limit(&self) -> bool {
         if !self.is_stopped()
             && self.with_host(|host| host.check_time()) == Some(ScriptControl::Stop)
         {
@@ -447,6 +452,12 @@ fn register(lua: &Lua, arguments: &Arguments, shared: &ScriptState) -> Result<()
     }
     if registered.len() == MAX_FUNCTIONS {
         return Err("A library can register 1024 functions at most".into());
+    }
+    // Lua stores equal strings once, whereas each function gets its own copy outside of Lua.
+    let copied: usize = registered.iter().map(|(known, _)| known.memory_usage()).sum();
+    if copied + info.memory_usage() > shared.memory.remaining_bytes() {
+        shared.memory.record_out_of_memory();
+        return Err("not enough memory".into());
     }
     registered.push((info, callback));
     Ok(())

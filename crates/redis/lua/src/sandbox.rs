@@ -14,22 +14,32 @@
 //! reads and reject writes. Functions such as `rawset` bypass metatables, so the proxies are
 //! cleared after any script that has used such a function on them.
 
+use std::rc::Rc;
+
 use mlua::{Function, Lua, String as LuaString, Table, Value};
 
 use crate::native::{self, NativeError, ReturnValues};
+use crate::redis::ScriptState;
+
+/// How many times longer it takes to compile source text than to read a string of the same length.
+const COMPILE_COST_FACTOR: usize = 16;
 
 /// Lua source for the sandbox's replacements of built-in functions:
 ///
 /// - `pcall` returns a `redis.call` error as a string, as it did before Redis 7.
 /// - `xpcall` calls its handler after the failed call has returned, because hooks are disabled
 ///   while a hook is raising an error.
-/// - `load` and `loadstring` reject bytecode.
+/// - `load` and `loadstring` reject bytecode, and can be stopped. Lua's parser needs quadratic time
+///   for some inputs, such as a long chain of `and`, and runs no hook. It therefore receives the
+///   text in pieces, and the host is asked between them whether it may continue.
 /// - `collectgarbage` cannot stop the collector.
 ///
 /// Lua copies a chunk's name up to the first NUL byte, but does not keep that copy alive while
 /// parsing (CVE-2025-49844). The name is therefore truncated at that byte beforehand. The copy is
 /// then the same string as the argument of `loadstring`, which keeps it alive.
 const REPLACEMENTS: &str = r#"
+local check_compilation = ...
+local load = load
 local pcall, loadstring, collectgarbage, type = pcall, loadstring, collectgarbage, type
 local byte, find, sub, concat = string.byte, string.find, string.sub, table.concat
 
@@ -53,13 +63,24 @@ local function before_zero(text)
   return zero and sub(text, 1, zero - 1) or text
 end
 
+local PIECE = 1024
+
+local function pieces(text)
+  local read = 0
+  return function()
+    check_compilation(text)
+    read = read + PIECE
+    return sub(text, read - PIECE + 1, read)
+  end
+end
+
 local function load_text(text, name)
+  if name == nil then name = text end
   if type(text) == 'string' then
     if byte(text, 1) == 27 then return nil, 'bytecode is not loaded' end
-    -- Nothing can stop the parser.
     if #text >= 2^24 then return nil, 'chunk is too long' end
+    if #text > PIECE then return load(pieces(text), before_zero(name)) end
   end
-  if name == nil then name = text end
   return loadstring(text, before_zero(name))
 end
 
@@ -107,6 +128,7 @@ impl Sandbox {
     /// being loaded.
     pub(crate) fn new(
         lua: &Lua,
+        shared: &Rc<ScriptState>,
         libraries: Vec<(&str, Table)>,
         loading: Table,
     ) -> mlua::Result<Sandbox> {
@@ -135,7 +157,8 @@ impl Sandbox {
                 (name, value) => visible.raw_set(name, value)?,
             }
         }
-        let replacements: Table = lua.load(REPLACEMENTS).set_name("=sandbox").call(())?;
+        let check = compilation_check(lua, shared)?;
+        let replacements: Table = lua.load(REPLACEMENTS).set_name("=sandbox").call(check)?;
         for pair in replacements.pairs::<Value, Value>() {
             let (name, function) = pair?;
             visible.raw_set(name, function)?;
@@ -165,6 +188,15 @@ impl Sandbox {
         Ok(Sandbox { visible, functions, functions_meta, loading, fronts })
     }
 
+    /// Compiles source text with the sandbox's `loadstring`, which the current host can stop.
+    pub(crate) fn compile(&self, lua: &Lua, code: &[u8], name: &str) -> mlua::Result<Function> {
+        let loadstring: Function = self.visible.raw_get("loadstring")?;
+        let (function, message): (Option<Function>, Option<LuaString>) =
+            loadstring.call((lua.create_string(code)?, name))?;
+        let message = message.map(|text| text.to_string_lossy()).unwrap_or_default();
+        function.ok_or(mlua::Error::RuntimeError(message))
+    }
+
     /// Returns the global environment of function libraries.
     pub(crate) fn function_globals(&self) -> &Table {
         &self.functions
@@ -187,6 +219,21 @@ impl Sandbox {
     pub(crate) fn clear_proxy_tables(&self) -> mlua::Result<()> {
         self.fronts.iter().filter(|front| !front.is_empty()).try_for_each(clear)
     }
+}
+
+/// Creates the function that raises an error if the compilation of its argument must stop.
+fn compilation_check(lua: &Lua, shared: &Rc<ScriptState>) -> mlua::Result<Function> {
+    let shared = Rc::clone(shared);
+    native::wrap_native_function(lua, move |_, arguments| {
+        let length = arguments.get(1)?.as_string().map_or(0, |text| text.as_bytes().len());
+        if shared.memory.exceeds_allocation_limit(length.saturating_mul(COMPILE_COST_FACTOR)) {
+            shared.stop();
+        }
+        match shared.poll_time_limit() {
+            true => Err(NativeError::Message("the script was stopped".to_owned())),
+            false => Ok(ReturnValues::One(Value::Nil)),
+        }
+    })
 }
 
 /// Removes all fields of `table`. `Table::clear` is avoided because it leaves the table on the Lua

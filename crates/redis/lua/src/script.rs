@@ -10,6 +10,9 @@ use std::sync::Arc;
 use aryavarth_resp::split_inline;
 use sha1::{Digest, Sha1};
 
+/// Maximum number of words in a shebang line. A parsed word takes far more memory than its text.
+const MAX_SHEBANG_WORDS: usize = 64;
+
 /// The flags that a script or function declares, such as `no-writes`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flags(u8);
@@ -112,13 +115,18 @@ pub(crate) fn skip_first_line(text: &[u8]) -> &[u8] {
 }
 
 /// Splits the first line into arguments, honoring quotes and ignoring trailing whitespace such as a
-/// Windows line ending. Returns `None` if the text has only one line or a quote is unterminated.
+/// Windows line ending. Returns `None` if the text has only one line, a quote is unterminated, or
+/// there are too many words.
 pub(crate) fn split_first_line(text: &[u8]) -> Option<Vec<String>> {
     let rest = skip_first_line(text);
     let mut words = Vec::new();
-    let add = |word: &[u8]| words.push(String::from_utf8_lossy(word).into_owned());
+    let add = |word: &[u8]| {
+        if words.len() <= MAX_SHEBANG_WORDS {
+            words.push(String::from_utf8_lossy(word).into_owned());
+        }
+    };
     split_inline(&text[..text.len() - rest.len()], add).ok()?;
-    (!rest.is_empty()).then_some(words)
+    (!rest.is_empty() && words.len() <= MAX_SHEBANG_WORDS).then_some(words)
 }
 
 fn shebang_flags(body: &[u8]) -> Result<Option<Flags>, String> {

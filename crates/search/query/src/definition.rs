@@ -2,9 +2,11 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 
 use aryavarth_base::containment::contain_panic;
+use aryavarth_base::heap::measure_heap_growth;
 use aryavarth_resp::{Args, OwnedRequest};
 use aryavarth_types::catalog::IndexEntry;
 use aryavarth_vectors::VectorIndex;
@@ -28,6 +30,8 @@ pub struct IndexDefinition {
     pub schema: Arc<Schema>,
     /// A hash of the index name and the `FT.CREATE` arguments, which identifies this definition.
     pub id: u128,
+    /// The heap memory of `schema` in bytes, as measured while it was parsed.
+    pub schema_bytes: usize,
 }
 
 impl fmt::Debug for IndexDefinition {
@@ -45,7 +49,8 @@ impl IndexDefinition {
         IndexDefinition::check_name_length(name)?;
         IndexDefinition::check_definition_size(words.args())?;
         let parse = || {
-            let schema = Arc::new(Schema::parse(words.args())?);
+            let (schema, growth) = measure_heap_growth(|| Schema::parse(words.args()));
+            let schema = Arc::new(schema?);
             // Create and discard each vector index to check that creating it does not panic. A
             // panic is caught here, but would not be caught later, when every node creates the same
             // index.
@@ -54,11 +59,26 @@ impl IndexDefinition {
                     VectorIndex::new(vector.shape);
                 }
             }
-            Ok(schema)
+            Ok((schema, usize::try_from(growth).unwrap_or(0)))
         };
-        let schema = contain_panic("schema", parse).map_err(|_| SearchError::Panicked)??;
+        let (schema, schema_bytes) =
+            contain_panic("schema", parse).map_err(|_| SearchError::Panicked)??;
         let id = hash([name].into_iter().chain(words.args().iter()));
-        Ok(IndexDefinition { name: name.to_vec(), aliases: BTreeSet::new(), words, schema, id })
+        Ok(IndexDefinition {
+            name: name.to_vec(),
+            aliases: BTreeSet::new(),
+            words,
+            schema,
+            id,
+            schema_bytes,
+        })
+    }
+
+    /// Returns the memory that the definition takes, in bytes.
+    pub fn memory_usage(&self) -> usize {
+        let words = self.words.args();
+        let names: usize = self.aliases.iter().chain([&self.name]).map(Vec::len).sum();
+        self.schema_bytes + names + words.total_bytes() + words.len() * size_of::<Range<usize>>()
     }
 
     /// Validates the length of an index name or alias.

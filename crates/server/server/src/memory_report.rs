@@ -39,7 +39,7 @@ pub(crate) struct MemoryBreakdown {
     pub append_only_buffer: u64,
     /// The size of the source code of all cached scripts.
     pub scripts: u64,
-    /// The size of the source code of all function libraries.
+    /// The measured memory of all loaded function libraries.
     pub functions: u64,
 }
 
@@ -60,7 +60,7 @@ impl MemoryBreakdown {
             backlog,
             append_only_buffer: server.primary.feed.captured_bytes() as u64,
             scripts: server.scripting.cache_count_and_bytes().1 as u64,
-            functions: catalog.libraries.iter().map(|it| it.library.code().len() as u64).sum(),
+            functions: catalog.libraries.memory_usage() as u64,
         }
     }
 

@@ -98,3 +98,51 @@ fn comparators_in_c_are_counted() {
         ("local t = {3, 1, 2} table.sort(t) return t", "*3 :1 :2 :3"),
     ]);
 }
+
+#[test]
+fn a_host_can_stop_every_kind_of_compilation() {
+    let code = format!("local a return a{}", " and a".repeat(1000));
+    let expired =
+        || Echo { until: Some(Instant::now() - Duration::from_millis(1)), ..Echo::new(100) };
+    let mut lua = interpreter();
+    let script = Script::new(code.as_bytes()).unwrap();
+    assert_eq!(lua.compile(&script, &mut expired()), Err(RunError::Stopped));
+    assert_eq!(run(&mut lua, &code, Protocol::Two), "$-1");
+
+    let library = Library::new(format!("#!lua name=l\n{code}").as_bytes()).unwrap();
+    let error = lua.load_library(&library, &mut expired()).unwrap_err();
+    assert_eq!(error, "Error compiling function: FUNCTION LOAD timeout");
+
+    let script = Script::new(b"loadstring('local a return a' .. (' and a'):rep(500))").unwrap();
+    let none = OwnedRequest::default();
+    let mut out = Vec::new();
+    let mut reply = Reply::new(&mut out, Protocol::Two);
+    let outcome = interpreter().eval(&script, none.args().split_at(0), &mut expired(), &mut reply);
+    assert_eq!(outcome, Err(RunError::Stopped));
+}
+
+#[test]
+fn copies_of_names_and_descriptions_count_as_memory() {
+    let library = |fields: &str| {
+        let code = format!(
+            "#!lua name=l\nlocal long = ('x'):rep(60000) \
+             for i = 1, 100 do redis.register_function{{callback = function() end, {fields}}} end"
+        );
+        Library::new(code.as_bytes()).unwrap()
+    };
+    let mut lua = Interpreter::new(4 << 20).unwrap();
+    let described = library("function_name = 'f' .. i, description = long");
+    assert!(lua.load_library(&described, &mut Echo::new(1000)).is_err());
+    assert!(lua.was_memory_limit_reached());
+
+    let mut lua = interpreter();
+    lua.load_library(&library("function_name = i .. long"), &mut Echo::new(1000)).unwrap();
+    assert!((6_000_000..7_000_000).contains(&lua.measure_live_memory()));
+}
+
+#[test]
+fn a_shebang_line_has_a_limited_number_of_words() {
+    let script = |words| Script::new(format!("#!lua{}\n", " flags=".repeat(words)).as_bytes());
+    assert!(script(63).is_ok());
+    assert_eq!(script(64).unwrap_err(), "Invalid script shebang");
+}

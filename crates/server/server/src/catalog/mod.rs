@@ -2,6 +2,7 @@
 //!
 //! A published [`Catalog`] is never modified in place. A change edits a copy, which the `store`
 //! module then commits atomically. The serialized format is defined in `aryavarth_types::catalog`.
+//! All entries share one [`CatalogBudget`].
 
 mod store;
 
@@ -9,15 +10,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use aryavarth_indexer::{IndexDefinition, command_error};
+use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::Args;
-use aryavarth_settings::LiveConfig;
 use aryavarth_types::catalog::{
     CatalogEntry, ConflictPolicy, IndexEntry, MAX_BYTES, decode, encode,
 };
 
 pub(crate) use self::store::{CatalogLock, CatalogStore, check_size_for_cluster};
-use crate::scripting::functions::{Libraries, LibraryOrigin};
+use crate::scripting::budget::CatalogBudget;
+use crate::scripting::functions::Libraries;
+use crate::scripting::loading_host::{CancellationCheck, NEVER_CANCELLED};
 
 /// Maximum number of indexes and aliases. The limit exists because every write is matched against
 /// the prefixes of all indexes.
@@ -48,9 +51,9 @@ impl Catalog {
     ///
     /// # Errors
     /// Fails if the stored bytes are corrupt.
-    pub fn deserialize(config: &LiveConfig, stored: &[u8]) -> Result<Catalog, CommandError> {
+    pub fn deserialize(data: &Data, stored: &[u8]) -> Result<Catalog, CommandError> {
         let entries = decode(stored).map_err(CommandError::from_reason)?;
-        Ok(Catalog::default().successor(config, entries))
+        Ok(Catalog::default().successor(data, entries))
     }
 
     /// Returns whether `entries` contains any library that this catalog has not loaded.
@@ -62,29 +65,48 @@ impl Catalog {
     }
 
     /// Builds a new catalog from stored entries, reusing the libraries that this catalog has
-    /// already loaded.
-    fn successor(&self, config: &LiveConfig, entries: Vec<CatalogEntry>) -> Catalog {
-        let mut catalog = Catalog::default();
-        let known = self.libraries.index_by_source_code();
-        for entry in entries {
-            if let CatalogEntry::Library(code) = &entry
-                && let Some(loaded) = known.get(&**code)
-            {
-                catalog.libraries.insert_loaded(loaded);
-                continue;
-            }
-            let Err(error) =
-                catalog.add(config, &entry, ConflictPolicy::Replace, LibraryOrigin::Stored)
-            else {
-                continue;
-            };
+    /// already loaded. Index definitions are kept even above the budget, because an index without a
+    /// definition would be deleted. New libraries get the memory that remains.
+    fn successor(&self, data: &Data, entries: Vec<CatalogEntry>) -> Catalog {
+        let log_failure = |entry: &CatalogEntry, error: &CommandError| {
             let name = entry.name().escape_ascii();
             tracing::error!(%error, %name, "failed to load a function library or search index");
-            if let CatalogEntry::Library(code) = &entry {
-                catalog.libraries.insert_unloadable_library(code);
+        };
+        let mut catalog = Catalog::default();
+        let known = self.libraries.index_by_source_code();
+        let mut new_libraries = Vec::new();
+        for entry in &entries {
+            match entry {
+                CatalogEntry::Library(code) => match known.get(&**code) {
+                    Some(loaded) => catalog.libraries.insert_loaded(loaded),
+                    None => new_libraries.push((entry, code)),
+                },
+                CatalogEntry::Index(index) => {
+                    let definition = IndexDefinition::from_entry(index).map_err(command_error);
+                    if let Err(error) = definition.and_then(|it| catalog.add_index(it)) {
+                        log_failure(entry, &error);
+                    }
+                }
+            }
+        }
+        let budget = CatalogBudget::for_stored(data);
+        for (entry, code) in new_libraries {
+            if let Err(error) = catalog.add(entry, ConflictPolicy::Replace, budget, NEVER_CANCELLED)
+            {
+                log_failure(entry, &error);
+                catalog.libraries.insert_unloadable_library(code, &error);
             }
         }
         catalog
+    }
+
+    /// Returns the bytes that count against the [`CatalogBudget`].
+    pub fn memory_usage(&self) -> usize {
+        self.libraries.memory_usage() + self.index_memory()
+    }
+
+    fn index_memory(&self) -> usize {
+        self.indexes.values().map(|it| it.memory_usage()).sum()
     }
 
     /// Serializes the catalog for storage.
@@ -98,25 +120,29 @@ impl Catalog {
         Ok(encode(&entries))
     }
 
-    /// Returns all entries except the libraries that failed to load.
+    /// Returns all entries except the libraries that failed to load for a reason other than memory.
     pub fn usable_entries(&self) -> Vec<CatalogEntry> {
         let indexes = self.indexes.values().map(|it| CatalogEntry::Index(it.to_entry()));
-        self.libraries.loaded_entries().chain(indexes).collect()
+        self.libraries.usable_entries().chain(indexes).collect()
     }
 
     /// Adds a function library or an index definition.
     ///
     /// # Errors
-    /// Fails if the entry is invalid or one of its names is already in use.
+    /// Fails if the entry is invalid, exceeds the budget, or has a name that is already in use.
     pub fn add(
         &mut self,
-        config: &LiveConfig,
         entry: &CatalogEntry,
         if_exists: ConflictPolicy,
-        origin: LibraryOrigin,
+        budget: CatalogBudget,
+        check_cancelled: CancellationCheck<'_>,
     ) -> CommandResult {
+        check_cancelled()?;
         match entry {
-            CatalogEntry::Library(code) => self.libraries.add(config, code, if_exists, origin),
+            CatalogEntry::Library(code) => {
+                let index_bytes = self.index_memory();
+                self.libraries.add(code, if_exists, budget, index_bytes, check_cancelled)
+            }
             CatalogEntry::Index(index) => {
                 let mut definition = IndexDefinition::from_entry(index).map_err(command_error)?;
                 match (self.indexes.get(&definition.name), if_exists) {
@@ -124,6 +150,9 @@ impl Catalog {
                     (Some(known), _) if known.id != definition.id => return Err(INDEX_EXISTS),
                     (Some(known), _) => definition.aliases.extend(known.aliases.iter().cloned()),
                 }
+                let before = self.memory_usage();
+                let replaced = self.indexes.get(&definition.name).map_or(0, |it| it.memory_usage());
+                budget.check_change(before, before - replaced + definition.memory_usage())?;
                 self.add_index(definition)
             }
         }

@@ -214,7 +214,7 @@ impl CatalogStore {
         (epoch, payload): (u64, Option<Vec<u8>>),
         entries: Vec<CatalogEntry>,
     ) -> Arc<Catalog> {
-        let catalog = Arc::new(self.cached_catalog().successor(data.config(), entries));
+        let catalog = Arc::new(self.cached_catalog().successor(data, entries));
         let mut known = self.known.write();
         // A concurrent change may already have cached the catalog for this epoch.
         if let Some(known) = known.as_ref().filter(|known| known.epoch == epoch) {

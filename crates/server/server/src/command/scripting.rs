@@ -6,6 +6,7 @@ pub(super) mod functions;
 use aryavarth_acl::spec::{CommandProperties, ExecutingNode, SpecialCommand, arg};
 use aryavarth_commands::help;
 use aryavarth_commands::keywords::is_valid_flush_mode;
+use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
 
@@ -13,9 +14,9 @@ use super::registry::RESOLVER;
 use crate::command::Command;
 use crate::run::ServerContext;
 use crate::run::script::{Program, run};
-use crate::scripting::MAX_COMPILED_ON_WORKER;
 use crate::scripting::cache::ScriptOrigin;
 use crate::scripting::running::ScriptKind;
+use crate::scripting::{Compilation, MAX_COMPILED_ON_WORKER};
 use crate::server::Server;
 
 /// Flags of all commands that run a script.
@@ -93,6 +94,7 @@ const SHA_ARGUMENTS: &[arg::Argument] = &[
 
 const SUBCOMMANDS: &[Command] = &[
     Command::new("script|load", load)
+        .property(CommandProperties::MAY_TAKE_LONG)
         .property(CommandProperties::REPLAYABLE)
         .arity(3)
         .flags("noscript stale")
@@ -161,7 +163,12 @@ pub(crate) fn validate_key_count(keys: i64, args: Args<'_>) -> Result<usize, Com
 fn eval(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let keys = count_keys(args)?;
     let server = cx.server();
-    let script = server.scripting.add(&server.config, &args[1], ScriptOrigin::Evaluated)?;
+    let script = server.scripting.add(
+        &server.config,
+        &args[1],
+        ScriptOrigin::Evaluated,
+        Compilation::Brief,
+    )?;
     run(cx, Program::Script(script), (args, keys), RESOLVER, reply)
 }
 
@@ -182,16 +189,32 @@ fn eval_sha(
 
 /// `SCRIPT LOAD script`
 fn load(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let add = |server: &Server, body: &[u8], reply: &mut Reply<'_>| {
-        let script = server.scripting.add(&server.config, body, ScriptOrigin::Loaded)?;
+    let add = |server: &Server, body: &[u8], how: Compilation<'_>, reply: &mut Reply<'_>| {
+        let script = server.scripting.add(&server.config, body, ScriptOrigin::Loaded, how)?;
         reply.bulk(script.sha().as_bytes());
         Ok(())
     };
     if args[2].len() <= MAX_COMPILED_ON_WORKER {
-        return add(cx.server(), &args[2], reply);
+        match add(cx.server(), &args[2], Compilation::Brief, reply) {
+            Err(CommandError::Again(_)) => {}
+            outcome => return outcome,
+        }
     }
     let body = args[2].to_vec();
-    cx.offload(reply, move |server, reply| add(server, &body, reply))
+    let check_client = cx.data_context().work_budget().disconnect_checker();
+    cx.offload(reply, move |server, reply| {
+        let check_cancelled = || check_client().and_then(|()| check_not_closing(&server.data));
+        add(server, &body, Compilation::Full(&check_cancelled), reply)
+    })
+}
+
+/// Fails if the server is shutting down, because a shutdown must not wait for code that is slow to
+/// compile or load.
+fn check_not_closing(data: &Data) -> CommandResult {
+    match data.shutdown_signal().is_closing() {
+        true => Err(CommandError::retry("TRYAGAIN The server stops; nothing was loaded")),
+        false => Ok(()),
+    }
 }
 
 /// `SCRIPT EXISTS sha1 [sha1 …]`

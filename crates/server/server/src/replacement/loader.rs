@@ -18,6 +18,7 @@ use super::step::ReplacementWritePermit;
 use crate::catalog::{check_size, parse_index_entry};
 use crate::proxy::replay;
 use crate::rdb_files::{CommandApplier, RejectedCommand};
+use crate::scripting::budget::CatalogBudget;
 use crate::server::Server;
 
 pub(crate) struct StagingLoader<'s> {
@@ -147,7 +148,13 @@ impl<'s> StagingLoader<'s> {
     }
 
     fn add_entry(&self, entry: CatalogEntry) -> CommandResult {
-        self.staging.add_entry(entry, |others, entry| check_size(others.iter().chain([entry])))
+        let budget = CatalogBudget::for_stored(&self.server.data);
+        self.staging.add_entry(entry, |others, entry| {
+            let entries = others.iter().chain([entry]);
+            check_size(entries.clone())?;
+            // The entries are measured at the commit. Until then, only their text takes memory.
+            budget.check_change(0, entries.map(CatalogEntry::max_encoded_length).sum())
+        })
     }
 
     /// Returns whether enough commands are buffered to warrant a [`flush`](StagingLoader::flush).

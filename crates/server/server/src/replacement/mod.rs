@@ -37,7 +37,7 @@ use aryavarth_connections::session::staging::StagedDataset;
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_node::ClusterHandle;
-use aryavarth_settings::{LiveConfig, Switch};
+use aryavarth_settings::Switch;
 use aryavarth_topology::Database;
 use aryavarth_types::catalog::ConflictPolicy;
 
@@ -45,7 +45,8 @@ pub(crate) use self::loader::StagingLoader;
 use self::mark::{ReplacementMarker, ReplacementPhase};
 use crate::catalog::{Catalog, check_size_for_cluster};
 use crate::loading::LoadingState;
-use crate::scripting::functions::LibraryOrigin;
+use crate::scripting::budget::CatalogBudget;
+use crate::scripting::loading_host::NEVER_CANCELLED;
 use crate::server::Server;
 
 /// How often the replacement marker is polled.
@@ -173,7 +174,7 @@ fn mark_committed(
         staging,
         ReplacementPhase::Staging,
     );
-    let catalog = compile(&server.config, staging)?.serialize()?;
+    let catalog = compile(&server.data, staging)?.serialize()?;
     let new = old.with_phase(ReplacementPhase::Removing).with_catalog(&catalog);
     if server.cluster.is_some() {
         check_size_for_cluster(&catalog)?;
@@ -200,11 +201,12 @@ fn check_room(data: &Data, staging: &StagedDataset) -> Result<(), ReplacementCom
     Err(ReplacementCommitError::NoRoom { missing_bytes: needed - free })
 }
 
-fn compile(config: &LiveConfig, staging: &StagedDataset) -> Result<Catalog, CommandError> {
+fn compile(data: &Data, staging: &StagedDataset) -> Result<Catalog, CommandError> {
+    let budget = CatalogBudget::for_stored(data);
     let mut catalog = Catalog::default();
     for entry in staging.catalog_entries().iter() {
-        match catalog.add(config, entry, ConflictPolicy::Replace, LibraryOrigin::Stored) {
-            Err(error) if config.snapshot().skip_unreadable == Switch::Yes => {
+        match catalog.add(entry, ConflictPolicy::Replace, budget, NEVER_CANCELLED) {
+            Err(error) if data.config().snapshot().skip_unreadable == Switch::Yes => {
                 tracing::warn!(%error, "skipped a function library or search index");
             }
             outcome => outcome?,

@@ -91,7 +91,7 @@ fn advance(server: &Arc<Server>, mark: &ReplacementMarker) -> CommandResult {
             step::run_on_all_shards(server, mark)?;
             server.catalog.apply_change(&server.data, &server.primary, |catalog| {
                 mark::check_marker_is_current(server.cluster.as_deref(), &server.loading, mark)?;
-                *catalog = Catalog::deserialize(&server.config, &mark.catalog()?)?;
+                *catalog = Catalog::deserialize(&server.data, &mark.catalog()?)?;
                 Ok(())
             })?;
             tracing::info!(seconds = server.loading.elapsed_seconds(), "data replaced");

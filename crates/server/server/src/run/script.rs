@@ -74,12 +74,7 @@ impl Program {
     /// Loads a function's library ahead of its execution. This must not be called on a worker.
     fn prepare(&self, server: &Server) -> CommandResult {
         let Program::Function(library, _) = self else { return Ok(()) };
-        server.scripting.libraries.with_library(
-            &server.config,
-            library,
-            ExecutionThread::Own,
-            |_| (),
-        )
+        server.scripting.libraries.with_library(&server.data, library, ExecutionThread::Own, |_| ())
     }
 
     /// Runs the script or function with the request's arguments. `keys` is the number of leading
@@ -114,7 +109,7 @@ impl Program {
         match self {
             Program::Script(_) => with_interpreter(&server.config, run),
             Program::Function(library, _) => {
-                server.scripting.libraries.with_library(&server.config, library, thread, run)
+                server.scripting.libraries.with_library(&server.data, library, thread, run)
             }
         }
     }

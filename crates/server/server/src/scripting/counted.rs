@@ -34,7 +34,11 @@ pub(super) struct MemoryTrackedInterpreter {
 
 impl MemoryTrackedInterpreter {
     pub fn new(config: &LiveConfig) -> Result<MemoryTrackedInterpreter, CommandError> {
-        let limit = config.hot_settings().script_memory_limit();
+        MemoryTrackedInterpreter::with_limit(config.hot_settings().script_memory_limit())
+    }
+
+    /// Creates an interpreter that uses at most `limit` bytes.
+    pub fn with_limit(limit: usize) -> Result<MemoryTrackedInterpreter, CommandError> {
         let interpreter = Interpreter::new(limit).map_err(CommandError::from_reason)?;
         Ok(MemoryTrackedInterpreter { interpreter: Box::new(interpreter), counted: 0 })
     }

@@ -4,47 +4,27 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_base::clock;
-use aryavarth_keyspace::RequestOrigin;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_lua::{FunctionInfo, Host, Interpreter, Library, LogLevel, ScriptControl, ScriptRng};
-use aryavarth_os::process::thread_cpu_time;
-use aryavarth_resp::{OwnedRequest, Reply};
-use aryavarth_settings::LiveConfig;
+use aryavarth_lua::{FunctionInfo, Interpreter, Library};
 use aryavarth_topology::reserved::INDEX_LIBRARY;
 use aryavarth_types::catalog::{CatalogEntry, ConflictPolicy};
 
-use super::with_interpreter;
+use super::budget::{CODE_COPIES, CatalogBudget};
+use super::counted::MemoryTrackedInterpreter;
+use super::loading_host::{CancellationCheck, LoadingHost, NEVER_CANCELLED};
 
-/// Maximum size of a single allocation made while a library is loading, in bytes.
-const LONGEST_BLOCK: usize = 16 << 20;
 /// Workers load a library themselves only if doing so takes at most this much CPU time.
 const LOADING_TIME_ON_WORKER: Duration = Duration::from_millis(2);
-
-/// Where a library comes from.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum LibraryOrigin {
-    Client,
-    /// The library has already been accepted by a server, and comes from the store, a file, a
-    /// backup or a replication stream.
-    Stored,
-}
-
-impl LibraryOrigin {
-    pub fn from_sender(sender: RequestOrigin) -> LibraryOrigin {
-        if sender.is_trusted() { LibraryOrigin::Stored } else { LibraryOrigin::Client }
-    }
-
-    /// Returns the CPU time limit for loading a library. A library that has already been accepted
-    /// and stored gets more time, because it must load successfully on every thread and at every
-    /// startup, even on a slower machine. Time spent waiting for a CPU does not count.
-    fn loading_time(self) -> Duration {
-        match self {
-            LibraryOrigin::Client => Duration::from_millis(500),
-            LibraryOrigin::Stored => Duration::from_secs(5),
-        }
-    }
-}
+/// CPU time limit for compiling and running a client's library.
+const LOADING_TIME_OF_NEW: Duration = Duration::from_millis(500);
+/// CPU time limit for a library that has already been accepted. It is higher because the library
+/// must load on every thread and at every startup, even on a slower machine.
+const LOADING_TIME_OF_STORED: Duration = Duration::from_secs(5);
+/// Bytes charged for each library in addition to its measured memory. They cover its bookkeeping,
+/// and bound the number of libraries that a starting server has to load.
+const LIBRARY_OVERHEAD: usize = 4 << 10;
+/// Bytes charged for a function's entries in lookup tables, excluding its name.
+const FUNCTION_OVERHEAD: usize = 128;
 
 /// A successfully loaded library and the functions that it registers.
 #[derive(Debug)]
@@ -53,6 +33,8 @@ pub(crate) struct LoadedLibrary {
     pub functions: Vec<FunctionInfo>,
     /// Whether the library takes too long to load on a worker.
     pub is_slow: bool,
+    /// The bytes that the library counts against the [`CatalogBudget`].
+    memory: usize,
 }
 
 /// All libraries, by name.
@@ -61,6 +43,12 @@ pub(crate) struct Libraries {
     loaded: BTreeMap<String, Arc<LoadedLibrary>>,
     /// Stored libraries that failed to load, possibly only because of the time limit.
     unloaded: BTreeMap<String, Library>,
+    /// Stored libraries that were not loaded because they do not fit into the memory budget.
+    over_budget: BTreeMap<String, Library>,
+    /// The library and index of each function, by the function's exact name.
+    functions: BTreeMap<Arc<[u8]>, (Arc<LoadedLibrary>, usize)>,
+    /// The total memory of the loaded libraries, in bytes.
+    memory: usize,
 }
 
 impl Libraries {
@@ -71,14 +59,13 @@ impl Libraries {
     /// Returns the library that defines `function`, and the function's index in it. The lookup is
     /// case-insensitive, but an exact match takes precedence.
     pub fn find(&self, function: &[u8]) -> Option<(&Arc<LoadedLibrary>, usize)> {
-        self.find_by(|name| name == function)
-            .or_else(|| self.find_by(|name| name.eq_ignore_ascii_case(function)))
-    }
-
-    fn find_by(&self, is_wanted: impl Fn(&[u8]) -> bool) -> Option<(&Arc<LoadedLibrary>, usize)> {
+        if let Some((library, number)) = self.functions.get(function) {
+            return Some((library, *number));
+        }
         self.iter().find_map(|library| {
             let mut functions = library.functions.iter();
-            let number = functions.position(|info| is_wanted(info.name.as_bytes()))?;
+            let number =
+                functions.position(|info| info.name.as_bytes().eq_ignore_ascii_case(function))?;
             Some((library, number))
         })
     }
@@ -87,17 +74,39 @@ impl Libraries {
         self.loaded.contains_key(name)
     }
 
-    /// Loads a library and adds it to the set.
+    /// Returns the memory of the loaded libraries, in bytes.
+    pub fn memory_usage(&self) -> usize {
+        self.memory
+    }
+
+    /// Returns the number of stored libraries that do not fit into the memory budget.
+    pub fn over_budget_count(&self) -> usize {
+        self.over_budget.len()
+    }
+
+    /// Fails with advice for the operator if a stored library does not fit into the memory budget.
+    pub fn check_all_fit(&self) -> CommandResult {
+        let Some(name) = self.over_budget.keys().next() else { return Ok(()) };
+        Err(CommandError::from_reason(format!(
+            "the stored library '{name:.128}' exceeds the memory budget and is not loaded: remove \
+             it with FUNCTION DELETE, or restart with a higher script-memory-limit and enough \
+             memory"
+        )))
+    }
+
+    /// Loads a library and adds it to the set. `index_bytes` is the part of `budget` that index
+    /// definitions use.
     ///
     /// # Errors
     /// Fails if the library cannot be loaded, or if its name or one of its function names is
-    /// already taken.
+    /// already taken. Returns a [limit](CommandError::Limit) error if it exceeds the budget.
     pub fn add(
         &mut self,
-        config: &LiveConfig,
         code: &[u8],
         if_exists: ConflictPolicy,
-        origin: LibraryOrigin,
+        budget: CatalogBudget,
+        index_bytes: usize,
+        check_cancelled: CancellationCheck<'_>,
     ) -> CommandResult {
         let library = Library::new(code).map_err(CommandError::from_reason)?;
         let name = library.name().to_owned();
@@ -106,21 +115,28 @@ impl Libraries {
         if name.starts_with(INDEX_LIBRARY) {
             return Err(CommandError::text("ERR the definition of an index is malformed"));
         }
-        let old = self.loaded.remove(&name);
-        if old.is_some() && if_exists == ConflictPolicy::Refuse {
+        let is_over_budget = self.over_budget.contains_key(&name);
+        if (self.has_library(&name) || is_over_budget) && if_exists == ConflictPolicy::Refuse {
             return Err(CommandError::from_reason(format!("Library '{name}' already exists")));
         }
-        let loaded = load(config, library, origin)?;
-        let is_taken =
-            |info: &&FunctionInfo| self.find_by(|name| name == info.name.as_bytes()).is_some();
+        // At the next start, a library that is over budget now could displace the new one.
+        if budget.is_for_client() && !is_over_budget {
+            self.check_all_fit()?;
+        }
+        let before = index_bytes + self.memory;
+        self.remove(&name);
+        let others = index_bytes + self.memory;
+        budget.check_change(before, others + source_memory(&library))?;
+        let loaded = load(library, budget, check_cancelled)?;
+        budget.check_change(before, others + loaded.memory)?;
+        let is_taken = |info: &&FunctionInfo| self.functions.contains_key(info.name.as_bytes());
         if let Some(info) = loaded.functions.iter().find(is_taken) {
             return Err(CommandError::from_reason(format!(
                 "Function {} already exists",
                 info.name
             )));
         }
-        self.unloaded.remove(&name);
-        self.loaded.insert(name, Arc::new(loaded));
+        self.insert_loaded(&Arc::new(loaded));
         Ok(())
     }
 
@@ -129,25 +145,48 @@ impl Libraries {
         self.iter().map(|loaded| (loaded.library.code(), loaded)).collect()
     }
 
-    /// Adds a library that was already loaded for an earlier version of the catalog.
+    /// Adds a library that is already loaded, replacing any library of the same name.
     pub fn insert_loaded(&mut self, loaded: &Arc<LoadedLibrary>) {
+        self.remove(loaded.library.name());
+        for (number, info) in loaded.functions.iter().enumerate() {
+            self.functions.insert(info.name.as_bytes().into(), (Arc::clone(loaded), number));
+        }
+        self.memory += loaded.memory;
         self.loaded.insert(loaded.library.name().to_owned(), Arc::clone(loaded));
     }
 
     /// Removes a library. Returns whether there was one.
     pub fn remove(&mut self, name: &str) -> bool {
-        self.loaded.remove(name).is_some() || self.unloaded.remove(name).is_some()
+        let Some(loaded) = self.loaded.remove(name) else {
+            return self.unloaded.remove(name).is_some() || self.over_budget.remove(name).is_some();
+        };
+        for info in &loaded.functions {
+            self.functions.remove(info.name.as_bytes());
+        }
+        self.memory -= loaded.memory;
+        true
     }
 
-    /// Retains the code of a stored library that cannot be loaded. Its functions are unavailable.
-    pub fn insert_unloadable_library(&mut self, code: &[u8]) {
+    /// Retains the code of a stored library for which [`add`](Libraries::add) returned `error`. Its
+    /// functions are unavailable.
+    pub fn insert_unloadable_library(&mut self, code: &[u8], error: &CommandError) {
+        let libraries = match error {
+            CommandError::Limit(_) => &mut self.over_budget,
+            _ => &mut self.unloaded,
+        };
         if let Ok(library) = Library::new(code) {
-            self.unloaded.insert(library.name().to_owned(), library);
+            libraries.insert(library.name().to_owned(), library);
         }
     }
 
-    pub fn loaded_entries(&self) -> impl Iterator<Item = CatalogEntry> {
-        self.iter().map(|loaded| CatalogEntry::Library(loaded.library.code().to_vec()))
+    /// Returns the source code of the libraries that are loaded or only lack memory.
+    pub fn usable_code(&self) -> impl Iterator<Item = &[u8]> {
+        let loaded = self.iter().map(|loaded| &loaded.library);
+        loaded.chain(self.over_budget.values()).map(Library::code)
+    }
+
+    pub fn usable_entries(&self) -> impl Iterator<Item = CatalogEntry> {
+        self.usable_code().map(|code| CatalogEntry::Library(code.to_vec()))
     }
 
     pub fn unloaded_entries(&self) -> impl Iterator<Item = CatalogEntry> {
@@ -155,16 +194,35 @@ impl Libraries {
     }
 }
 
+/// Returns the part of a library's memory that is known before it is loaded, in bytes.
+fn source_memory(library: &Library) -> usize {
+    LIBRARY_OVERHEAD + CODE_COPIES * (library.code().len() + library.name().len())
+}
+
+/// Loads a library into an empty interpreter to find its functions and to measure its memory.
 fn load(
-    config: &LiveConfig,
     library: Library,
-    origin: LibraryOrigin,
+    budget: CatalogBudget,
+    check_cancelled: CancellationCheck<'_>,
 ) -> Result<LoadedLibrary, CommandError> {
-    with_interpreter(config, |interpreter| {
-        let mut host = LoadingHost::new(origin);
-        let functions =
-            interpreter.load_library(&library, &mut host).map_err(CommandError::from_reason)?;
-        Ok(LoadedLibrary { functions, library, is_slow: host.has_used(LOADING_TIME_ON_WORKER) })
+    let time = if budget.is_for_client() { LOADING_TIME_OF_NEW } else { LOADING_TIME_OF_STORED };
+    // Twice the budget leaves room for garbage. It is at most half of `script-memory-limit`, which
+    // every interpreter has available when it loads the library later.
+    MemoryTrackedInterpreter::with_limit(2 * budget.bytes())?.run(|interpreter| {
+        let empty = interpreter.measure_live_memory();
+        let mut host = LoadingHost::new(time, check_cancelled);
+        let functions = interpreter.load_library(&library, &mut host);
+        let is_slow = host.has_used(LOADING_TIME_ON_WORKER);
+        check_cancelled()?;
+        if interpreter.was_memory_limit_reached() {
+            return Err(budget.exceeded());
+        }
+        let functions = functions.map_err(CommandError::from_reason)?;
+        let size = |info: &FunctionInfo| info.memory_usage() + info.name.len() + FUNCTION_OVERHEAD;
+        let memory = source_memory(&library)
+            + functions.iter().map(size).sum::<usize>()
+            + interpreter.measure_live_memory().saturating_sub(empty);
+        Ok(LoadedLibrary { library, functions, is_slow, memory })
     })?
 }
 
@@ -178,73 +236,6 @@ pub(super) fn ensure_loaded(
     if interpreter.has_library(library) {
         return Ok(());
     }
-    interpreter.load_library(library, &mut LoadingHost::new(LibraryOrigin::Stored)).map(drop)
-}
-
-/// The script host used while a library is loading, which rejects all commands.
-struct LoadingHost {
-    limit: Duration,
-    since: Duration,
-    cpu_time_before: Duration,
-    /// A fresh random generator, so that every thread that loads the library sees the same numbers.
-    random: ScriptRng,
-}
-
-impl LoadingHost {
-    fn new(origin: LibraryOrigin) -> LoadingHost {
-        LoadingHost {
-            limit: origin.loading_time(),
-            since: clock::monotonic_now(),
-            cpu_time_before: thread_cpu_time(),
-            random: ScriptRng::default(),
-        }
-    }
-
-    fn has_used(&self, cpu_time: Duration) -> bool {
-        // Check the monotonic clock first, because it is cheaper to read than the CPU time.
-        clock::monotonic_now().saturating_sub(self.since) >= cpu_time
-            && thread_cpu_time().saturating_sub(self.cpu_time_before) >= cpu_time
-    }
-}
-
-impl Host for LoadingHost {
-    fn call(&mut self, _: &OwnedRequest, reply: &mut Reply<'_>) {
-        reply.error("ERR This Redis command is not allowed from script");
-    }
-
-    fn may_run(&mut self, _: &OwnedRequest) -> Option<bool> {
-        None
-    }
-
-    fn log(&mut self, _: LogLevel, message: &str) {
-        tracing::info!(text = message, "function library");
-    }
-
-    fn check(&mut self) -> ScriptControl {
-        if self.has_used(self.limit) { ScriptControl::Stop } else { ScriptControl::Continue }
-    }
-
-    fn check_time(&mut self) -> ScriptControl {
-        self.check()
-    }
-
-    fn longest_block(&self) -> usize {
-        LONGEST_BLOCK
-    }
-
-    fn random(&self) -> &ScriptRng {
-        &self.random
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_pause_of_the_thread_does_not_count_as_loading_time() {
-        let mut host = LoadingHost::new(LibraryOrigin::Client);
-        host.since = host.since.saturating_sub(host.limit);
-        assert_eq!(host.check(), ScriptControl::Continue);
-    }
+    let mut host = LoadingHost::new(LOADING_TIME_OF_STORED, NEVER_CANCELLED);
+    interpreter.load_library(library, &mut host).map(drop)
 }

@@ -6,12 +6,13 @@
 
 use std::collections::VecDeque;
 
+use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult, RestartReason};
 use aryavarth_keyspace::handles::work::ExecutionThread;
 use aryavarth_lua::Interpreter;
-use aryavarth_settings::LiveConfig;
 use parking_lot::Mutex;
 
+use super::budget::CatalogBudget;
 use super::counted::MemoryTrackedInterpreter;
 use super::functions::{LoadedLibrary, ensure_loaded};
 use super::with_interpreter;
@@ -20,7 +21,8 @@ use super::with_interpreter;
 const MAX_SPARE: usize = 8;
 
 /// A pool of spare interpreters for function libraries that are slow to load. The interpreters are
-/// ordered from least to most recently used.
+/// ordered from least to most recently used, and together retain no more than the catalog's budget
+/// unless there is only one.
 #[derive(Default)]
 pub(crate) struct InterpreterPool(Mutex<VecDeque<MemoryTrackedInterpreter>>);
 
@@ -31,11 +33,12 @@ impl InterpreterPool {
     /// Fails if the library cannot be loaded or, on a worker, if loading it would take too long.
     pub fn with_library<R>(
         &self,
-        config: &LiveConfig,
+        data: &Data,
         loaded: &LoadedLibrary,
         thread: ExecutionThread,
         work: impl FnOnce(&mut Interpreter) -> R,
     ) -> Result<R, CommandError> {
+        let config = data.config();
         let run =
             |interpreter: &mut Interpreter| load(interpreter, loaded).map(|()| work(interpreter));
         if !loaded.is_slow {
@@ -48,8 +51,14 @@ impl InterpreterPool {
         if !interpreter.is_oversized() && spare.len() < MAX_SPARE {
             spare.push_back(interpreter);
         }
+        let budget = CatalogBudget::for_stored(data).bytes();
+        let mut discarded = Vec::new();
+        while spare.len() > 1 && spare.iter().map(|it| it.memory_usage()).sum::<usize>() > budget {
+            discarded.extend(spare.pop_front());
+        }
         // Release the lock before any discarded interpreter is freed.
         drop(spare);
+        drop(discarded);
         outcome
     }
 

@@ -5,21 +5,26 @@
 //! |---|---|
 //! | `running` | long-running scripts, for `SCRIPT KILL` and `FUNCTION STATS` |
 //! | `functions` | function libraries |
-//! | `interpreters` | the interpreters that have loaded these libraries |
+//! | `budget` | the memory budget that libraries share with index definitions |
+//! | `loading_host` | the time limit and cancellation of compilation and loading |
+//! | `interpreters` | the interpreters that have loaded the libraries |
 //! | `cache` | the scripts that clients can run by their hash |
 //! | `counted` | the total memory of all interpreters |
 
+pub(crate) mod budget;
 pub(crate) mod cache;
 mod counted;
 pub(crate) mod functions;
 mod interpreters;
+pub(crate) mod loading_host;
 pub(crate) mod running;
 
 use std::cell::Cell;
 use std::sync::Arc;
+use std::time::Duration;
 
-use aryavarth_keyspace::error::CommandError;
-use aryavarth_lua::{Interpreter, MAX_CODE_LEN, Script, ScriptRng, sha1_hex};
+use aryavarth_keyspace::error::{CommandError, CommandResult, RestartReason};
+use aryavarth_lua::{Interpreter, MAX_CODE_LEN, RunError, Script, ScriptRng, sha1_hex};
 use aryavarth_settings::LiveConfig;
 use parking_lot::RwLock;
 
@@ -27,6 +32,7 @@ use self::cache::{ScriptCache, ScriptOrigin};
 use self::counted::MemoryTrackedInterpreter;
 pub(crate) use self::counted::interpreter_memory;
 use self::interpreters::InterpreterPool;
+use self::loading_host::{CancellationCheck, LoadingHost, NEVER_CANCELLED};
 use self::running::RunningScripts;
 
 /// Stack size in bytes of the threads that run scripts. It is large because JSON may be nested 1000
@@ -35,6 +41,41 @@ pub(crate) const STACK_SIZE: usize = 8 << 20;
 
 /// Maximum length of a script that is compiled on a worker, in bytes.
 pub(crate) const MAX_COMPILED_ON_WORKER: usize = 64 << 10;
+/// CPU time after which a worker leaves the compilation of a new script to another thread.
+const COMPILE_TIME_ON_WORKER: Duration = Duration::from_millis(5);
+/// CPU time limit for compiling the script of a `SCRIPT LOAD`.
+const COMPILE_TIME: Duration = Duration::from_secs(5);
+
+/// How much effort is spent on compiling a script before it is cached.
+#[derive(Clone, Copy)]
+pub(crate) enum Compilation<'c> {
+    /// Gives up with [`RestartReason::OtherThread`] before a worker's other clients are delayed.
+    Brief,
+    /// Continues until [`COMPILE_TIME`] is used up or the callback fails.
+    Full(CancellationCheck<'c>),
+}
+
+impl Compilation<'_> {
+    fn run(self, config: &LiveConfig, script: &Script) -> CommandResult {
+        let mut host = match self {
+            Compilation::Brief if is_too_large_for_worker(script) => {
+                return Err(RestartReason::OtherThread.into());
+            }
+            Compilation::Brief => LoadingHost::new(COMPILE_TIME_ON_WORKER, NEVER_CANCELLED),
+            Compilation::Full(check_cancelled) => LoadingHost::new(COMPILE_TIME, check_cancelled),
+        };
+        let outcome = with_interpreter(config, |it| it.compile(script, &mut host))?;
+        outcome.map_err(|error| match (error, self) {
+            (RunError::Raised { text, .. } | RunError::OutOfMemory(text), _) => {
+                CommandError::new(text)
+            }
+            (RunError::Stopped, Compilation::Brief) => RestartReason::OtherThread.into(),
+            (RunError::Stopped, Compilation::Full(check_cancelled)) => {
+                check_cancelled().err().unwrap_or(TOO_SLOW)
+            }
+        })
+    }
+}
 
 thread_local! {
     /// This thread's Lua interpreter. A script is compiled once per thread, on first use.
@@ -64,11 +105,12 @@ impl Scripting {
     ///
     /// # Errors
     /// Fails if the script does not compile, or if the loaded scripts would use too much memory.
-    pub fn add(
+    pub(crate) fn add(
         &self,
         config: &LiveConfig,
         body: &[u8],
         reason: ScriptOrigin,
+        compilation: Compilation<'_>,
     ) -> Result<Arc<Script>, CommandError> {
         if body.len() >= MAX_CODE_LEN {
             return Err(TOO_LONG);
@@ -82,11 +124,10 @@ impl Scripting {
         }
         drop(cache);
         let script = Arc::new(Script::new(body).map_err(CommandError::from_reason)?);
-        // A large `EVAL` script is compiled later, on the thread that runs it, so that other
-        // clients are not delayed.
-        if reason == ScriptOrigin::Loaded || !is_too_large_for_worker(&script) {
-            let compiled = with_interpreter(config, |interpreter| interpreter.compile(&script))?;
-            compiled.map_err(CommandError::from_reason)?;
+        match compilation.run(config, &script) {
+            // An `EVAL` script that is slow to compile is compiled later, as part of its execution.
+            Err(CommandError::Again(_)) if reason == ScriptOrigin::Evaluated => {}
+            outcome => outcome?,
         }
         let limit = config.hot_settings().script_memory_limit();
         self.scripts.write().add(&script, reason, limit).map_err(|_| FULL)?;
@@ -111,6 +152,8 @@ pub(crate) fn is_too_large_for_worker(script: &Script) -> bool {
 }
 
 const TOO_LONG: CommandError = CommandError::limit("ERR A script has less than 16 MiB");
+const TOO_SLOW: CommandError =
+    CommandError::limit("ERR The script takes more than 5 seconds to compile");
 const FULL: CommandError = CommandError::limit(
     "ERR The scripts of SCRIPT LOAD take a quarter of script-memory-limit; SCRIPT FLUSH removes them",
 );
@@ -124,8 +167,7 @@ pub(crate) fn with_interpreter<R>(
     config: &LiveConfig,
     work: impl FnOnce(&mut Interpreter) -> R,
 ) -> Result<R, CommandError> {
-    // Take the interpreter out of its slot, because a script's command may load a library, which
-    // needs another interpreter.
+    // Take the interpreter out of its slot, so that it is dropped if `work` panics.
     let mut current =
         INTERPRETER.take().map_or_else(|| MemoryTrackedInterpreter::new(config), Ok)?;
     let result = current.run(work)?;

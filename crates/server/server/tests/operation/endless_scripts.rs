@@ -5,7 +5,7 @@ use std::io::Read;
 use std::net::TcpStream;
 
 use aryavarth_client::Connection;
-use aryavarth_resp::Value;
+use aryavarth_resp::{Value, cmd};
 use aryavarth_testkit::eventually;
 
 use super::service::Service;
@@ -183,4 +183,19 @@ fn a_changed_user_does_not_cut_a_transaction_in_two() {
     operator.ask("ACL SETUSER default -incr");
     operator.ask("SCRIPT KILL");
     assert_eq!(user.reply().elements()[2], Value::Integer(2));
+}
+
+#[test]
+fn code_that_is_slow_to_compile_can_be_stopped() {
+    let (_service, mut user, mut operator) = start();
+    // Lua's parser needs quadratic time for this chain.
+    let code = format!("local a return a{}", " and a".repeat(200_000));
+    let load = cmd("FUNCTION").arg("LOAD").arg(format!("#!lua name=l\n{code}"));
+    user.0.send(&load.to_resp_bytes()).unwrap();
+    assert_error(&user.reply(), "FUNCTION LOAD timeout");
+
+    user.0.send(&cmd("EVAL").arg(code).arg("0").to_resp_bytes()).unwrap();
+    operator.await_script();
+    assert!(operator.ask("SCRIPT KILL").is_ok());
+    assert_error(&user.reply(), "killed by user");
 }

@@ -2,6 +2,7 @@
 //! numbers of clients.
 
 mod admin;
+mod catalog_memory;
 mod certificates;
 mod clients;
 mod console;

@@ -12,19 +12,20 @@ use aryavarth_base::containment::contain_panic;
 use aryavarth_commands::help;
 use aryavarth_commands::keywords::is_valid_flush_mode;
 use aryavarth_keyspace::Data;
-use aryavarth_keyspace::error::{CommandError, CommandResult, truncate_for_error};
-use aryavarth_lua::Library;
+use aryavarth_keyspace::error::{CommandError, CommandResult, NO_MEMORY, truncate_for_error};
+use aryavarth_lua::{Library, MAX_CODE_LEN};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::catalog::{self, CatalogEntry, ConflictPolicy};
 use aryavarth_types::{glob, integer, rdb};
 
-use super::{FLAGS, validate_key_count};
+use super::{FLAGS, check_not_closing, validate_key_count};
 use crate::catalog::Catalog;
 use crate::command::Command;
 use crate::command::registry::RESOLVER;
 use crate::run::ServerContext;
 use crate::run::script::{Program, run};
-use crate::scripting::functions::{Libraries, LibraryOrigin, LoadedLibrary};
+use crate::scripting::budget::CatalogBudget;
+use crate::scripting::functions::{Libraries, LoadedLibrary};
 use crate::scripting::running::ScriptKind;
 use crate::search::permission::IndexPermissions;
 use crate::server::Server;
@@ -168,8 +169,10 @@ const SUBCOMMANDS: &[Command] = &[
 /// `FCALL function numkeys [key …] [arg …]`, `FCALL_RO …`
 fn call(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let libraries = &cx.catalog()?.libraries;
-    let (library, number) =
-        libraries.find(&args[1]).ok_or(CommandError::text("ERR Function not found"))?;
+    let Some((library, number)) = libraries.find(&args[1]) else {
+        libraries.check_all_fit()?;
+        return Err(CommandError::text("ERR Function not found"));
+    };
     let keys = integer::parse_i64(&args[2])
         .ok_or(CommandError::text("ERR Bad number of keys provided"))?;
     let keys = validate_key_count(keys, args)?;
@@ -204,29 +207,22 @@ fn load(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         let unknown = truncate_for_error(&args[unknown]);
         return Err(CommandError::from_reason(format!("Unknown option given: {unknown}")));
     }
+    if args[last].len() >= MAX_CODE_LEN {
+        return Err(CommandError::text("ERR The code has 16 MiB or more"));
+    }
     let code = args[last].to_vec();
     let wanted = if last > 2 { ConflictPolicy::Replace } else { ConflictPolicy::Refuse };
     let library = Library::new(&code).map_err(CommandError::from_reason)?;
     let name = library.name().to_owned();
-    let origin = LibraryOrigin::from_sender(cx.session.request_origin());
+    let budget = CatalogBudget::for_sender(&cx.server().data, cx.session.request_origin());
     let check_client = cx.data_context().work_budget().disconnect_checker();
     let add = move |server: &Server, catalog: &mut Catalog| {
-        check_client()?;
-        check_not_closing(&server.data)?;
+        let check_cancelled = || check_client().and_then(|()| check_not_closing(&server.data));
         let entry = rdb::catalog_entry_from_library(code.clone());
         let if_exists = policy(&server.data, &catalog.libraries, &entry, wanted);
-        catalog.add(&server.config, &entry, if_exists, origin)
+        catalog.add(&entry, if_exists, budget, &check_cancelled)
     };
     change(cx, reply, add, Some(name))
-}
-
-/// Fails if the server is shutting down. Loading a library can take half a second, and shutdown
-/// must not wait for many of them.
-fn check_not_closing(data: &Data) -> CommandResult {
-    match data.shutdown_signal().is_closing() {
-        true => Err(CommandError::retry("TRYAGAIN The server stops; no library was loaded")),
-        false => Ok(()),
-    }
 }
 
 /// Returns the conflict policy to use for `entry`. In a sharded cluster, loading a library that is
@@ -320,8 +316,15 @@ fn write_library(reply: &mut Reply<'_>, loaded: &LoadedLibrary, with_code: bool)
 /// `FUNCTION DUMP`
 fn dump_all(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let catalog = cx.catalog()?;
-    cx.offload(reply, move |_, reply| {
-        let entries: Vec<CatalogEntry> = catalog.libraries.loaded_entries().collect();
+    let sender = cx.session.request_origin();
+    cx.offload(reply, move |server, reply| {
+        // The code is copied into the entries and into the payload before it reaches the reply.
+        let code_bytes: usize = catalog.libraries.usable_code().map(<[u8]>::len).sum();
+        let mut charge = server.data.new_memory_charge(sender);
+        if !charge.try_charge(2 * code_bytes) {
+            return Err(NO_MEMORY);
+        }
+        let entries: Vec<CatalogEntry> = catalog.libraries.usable_entries().collect();
         reply.bulk(&rdb::encode_functions(&entries));
         Ok(())
     })
@@ -342,21 +345,26 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
     let payload = args[2].to_vec();
     // A payload from a backup or a replication stream restores the entire catalog, whereas a
     // payload from a client restores only the function libraries.
-    let origin = LibraryOrigin::from_sender(cx.session.request_origin());
+    let budget = CatalogBudget::for_sender(&cx.server().data, cx.session.request_origin());
     let is_whole = cx.session.request_origin().is_trusted();
     let wanted = if replaces { ConflictPolicy::Replace } else { ConflictPolicy::Refuse };
     let check_client = cx.data_context().work_budget().disconnect_checker();
     let add = move |server: &Server, catalog: &mut Catalog| {
+        let check_cancelled = || check_client().and_then(|()| check_not_closing(&server.data));
         let entries = contain_panic("payload of FUNCTION RESTORE", || match is_whole {
-            true => catalog::decode(&payload),
-            false => rdb::decode_functions(&payload, catalog::MAX_BYTES),
+            true => catalog::decode_with_limit(&payload, budget.max_code_bytes()),
+            false => rdb::decode_functions(&payload, budget.max_code_bytes()),
+        })?;
+        let entries = entries.map_err(|error| match error {
+            rdb::DumpError::Unsupported => budget.exceeded(),
+            error => CommandError::from_reason(error),
         })?;
         match (flushes, is_whole) {
             (true, true) => *catalog = Catalog::default(),
             (true, false) => catalog.libraries = Libraries::default(),
             (false, _) => {}
         }
-        for entry in entries.map_err(CommandError::from_reason)? {
+        for entry in entries {
             let wanted = if flushes && entry.is_index() { ConflictPolicy::Replace } else { wanted };
             let if_exists = policy(&server.data, &catalog.libraries, &entry, wanted);
             if let CatalogEntry::Library(code) = &entry {
@@ -368,9 +376,7 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
                     )));
                 }
             }
-            check_client()?;
-            check_not_closing(&server.data)?;
-            catalog.add(&server.config, &entry, if_exists, origin)?;
+            catalog.add(&entry, if_exists, budget, &check_cancelled)?;
         }
         Ok(())
     };

@@ -17,7 +17,8 @@ use crate::catalog::{Catalog, INDEX_EXISTS, parse_index_entry};
 use crate::command::Command;
 use crate::proxy::replay;
 use crate::run::{ServerContext, ServerHandler};
-use crate::scripting::functions::LibraryOrigin;
+use crate::scripting::budget::CatalogBudget;
+use crate::scripting::loading_host::NEVER_CANCELLED;
 use crate::search::call::prepare_search_call;
 use crate::search::permission::{IndexPermissions, check_access};
 use crate::search::request::{IndexOperation, SearchPermit, SearchRequest};
@@ -117,7 +118,12 @@ fn change(
     change: impl Fn(&mut Catalog) -> CommandResult + Send + 'static,
 ) -> CommandResult {
     let permissions = IndexPermissions::from_context(cx);
-    let change = move |catalog: &mut Catalog| permissions.apply_if_permitted(catalog, &change);
+    let budget = CatalogBudget::for_sender(&cx.server().data, cx.session.request_origin());
+    let change = move |catalog: &mut Catalog| {
+        let before = catalog.memory_usage();
+        permissions.apply_if_permitted(catalog, &change)?;
+        budget.check_change(before, catalog.memory_usage())
+    };
     if cx.mode == CommandMode::Single {
         return cx.offload_and_reply_ok(reply, |server| {
             server.catalog.apply_change(&server.data, &server.primary, change)
@@ -380,13 +386,14 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
     let if_exists =
         policies.find(|it| args.matches_keyword(1, it.keyword())).ok_or(CommandError::Syntax)?;
     let entry = parse_index_entry(args.starting_at(2))?;
+    let budget = CatalogBudget::for_sender(&cx.server().data, cx.session.request_origin());
     let permissions = IndexPermissions::from_context(cx);
     cx.offload_and_reply_ok(reply, move |server| {
         // Fail if the stored catalog is invalid. Otherwise, applying the change would overwrite it.
         server.catalog.current_catalog(&server.data)?;
         server.catalog.apply_change(&server.data, &server.primary, |catalog| {
             permissions.apply_entries_if_permitted(catalog, |it| {
-                it.add(&server.config, &entry, if_exists, LibraryOrigin::Client)
+                it.add(&entry, if_exists, budget, NEVER_CANCELLED)
             })
         })
     })

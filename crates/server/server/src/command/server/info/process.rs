@@ -8,6 +8,7 @@ use super::{Page, human};
 use crate::command::cluster::link_count;
 use crate::memory_budget;
 use crate::memory_report::MemoryReport;
+use crate::scripting::budget::CatalogBudget;
 use crate::server::Server;
 use crate::version::{REDIS_VERSION, VERSION};
 
@@ -117,6 +118,9 @@ pub(super) fn write_memory_section(page: &mut Page, server: &Server) {
     let functions = catalog.libraries.iter().map(|library| library.functions.len());
     page.line("number_of_functions", functions.sum::<usize>());
     page.line("number_of_libraries", catalog.libraries.iter().len());
+    page.line("aryavarth_catalog_bytes", catalog.memory_usage());
+    page.line("aryavarth_catalog_limit_bytes", CatalogBudget::for_stored(&server.data).bytes());
+    page.line("aryavarth_libraries_over_budget", catalog.libraries.over_budget_count());
     page.bytes("maxmemory", server.config.snapshot().maxmemory.0);
     page.line("maxmemory_policy", server.config.snapshot().maxmemory_policy.word());
     page.line("mem_fragmentation_ratio", format_args!("{:.2}", report.fragmentation_ratio()));

@@ -1,0 +1,95 @@
+//! Tests the memory budget that function libraries and index definitions share.
+
+use aryavarth_testkit::{Connection, Reply, TestServer};
+
+const OVER_BUDGET: &str = "memory budget";
+
+/// Starts a server whose catalog has a budget of 2 MiB.
+fn start() -> TestServer {
+    TestServer::new().set("script-memory-limit", "8mb").start()
+}
+
+fn restart(mut server: TestServer) -> TestServer {
+    let mut client = server.client();
+    client.send(&["SHUTDOWN"]).unwrap();
+    assert_eq!(server.await_exit(), Some(0));
+    server.start()
+}
+
+fn ask(client: &mut Connection, words: &[&str]) -> String {
+    format!("{:?}", client.query(words).unwrap())
+}
+
+/// Returns a library whose function of the same name retains a string of `bytes` bytes.
+fn retaining(name: &str, bytes: usize) -> String {
+    format!(
+        "#!lua name={name}\nlocal s = ('x'):rep({bytes}) \
+         redis.register_function('{name}', function() return #s end)"
+    )
+}
+
+#[test]
+fn short_libraries_are_charged_for_what_they_retain() {
+    let server = start();
+    let client = &mut server.client();
+    for fields in [
+        "function_name = 'f' .. i, description = long, callback = function() end",
+        "function_name = own, callback = function() end",
+        "function_name = 'f' .. i, callback = function() return own end",
+    ] {
+        for count in [40, 1024] {
+            let code = format!(
+                "#!lua name=l\nlocal long = ('x'):rep(60000) \
+                 for i = 1, {count} do local own = i .. long \
+                 redis.register_function{{{fields}}} end"
+            );
+            let reply = ask(client, &["FUNCTION", "LOAD", &code]);
+            assert!(reply.contains(OVER_BUDGET), "{count} times {fields}: {reply}");
+        }
+    }
+    assert_eq!(client.info_field("aryavarth_catalog_bytes"), "0");
+}
+
+#[test]
+fn libraries_and_indexes_share_the_budget_and_load_again_within_it() {
+    let server = start();
+    let client = &mut server.client();
+    for name in ["a", "b", "c", "d"] {
+        client.call(&[b"FUNCTION", b"LOAD", retaining(name, 440_000).as_bytes()]);
+    }
+    assert!(ask(client, &["FUNCTION", "LOAD", &retaining("e", 100_000)]).contains(OVER_BUDGET));
+    let prefix = "p".repeat(60_000);
+    let create = ["FT.CREATE", "i", "PREFIX", "1", &prefix, "SCHEMA", "t", "TAG"];
+    assert!(ask(client, &create).contains(OVER_BUDGET));
+
+    let server = restart(server);
+    let client = &mut server.client();
+    assert_eq!(client.call(&[b"FCALL", b"d", b"0"]), Reply::Integer(440_000));
+    client.call(&[b"FUNCTION", b"DELETE", b"d"]);
+    assert!(!client.query(&create).unwrap().has_error());
+}
+
+#[test]
+fn a_stored_library_above_the_budget_is_reported_and_kept() {
+    let server = start();
+    let client = &mut server.client();
+    client.call(&[b"CONFIG", b"SET", b"script-memory-limit", b"64mb"]);
+    client.call(&[b"FUNCTION", b"LOAD", retaining("large", 3_000_000).as_bytes()]);
+    client.call(&[b"FUNCTION", b"LOAD", retaining("small", 1).as_bytes()]);
+    client.call(&[b"CONFIG", b"SET", b"script-memory-limit", b"8mb"]);
+
+    let server = restart(server);
+    let client = &mut server.client();
+    assert_eq!(client.call(&[b"FCALL", b"small", b"0"]), Reply::Integer(1));
+    client.call(&[b"FUNCTION", b"DELETE", b"small"]);
+
+    let server = restart(server);
+    let client = &mut server.client();
+    assert!(ask(client, &["FCALL", "large", "0"]).contains("FUNCTION DELETE"));
+    assert_eq!(client.info_field("aryavarth_libraries_over_budget"), "1");
+    let Reply::Bulk(dump) = client.call(&[b"FUNCTION", b"DUMP"]) else { panic!("no payload") };
+    assert!(ask(client, &["FUNCTION", "LOAD", &retaining("new", 1)]).contains(OVER_BUDGET));
+    client.call(&[b"CONFIG", b"SET", b"script-memory-limit", b"64mb"]);
+    client.call(&[b"FUNCTION", b"RESTORE", &dump, b"FLUSH"]);
+    assert_eq!(client.call(&[b"FCALL", b"large", b"0"]), Reply::Integer(3_000_000));
+}
