@@ -90,7 +90,7 @@ impl ClientMemory {
 
     /// Returns the memory limit for one item read from a file or a replication source. See
     /// [`input_memory_limit`].
-    pub(crate) fn input_limit(&self) -> u64 {
+    pub fn input_limit(&self) -> u64 {
         input_memory_limit(self.usable)
     }
 

@@ -57,7 +57,15 @@ struct Options {
 /// `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds] [FREQ frequency]`
 ///
 /// `IDLETIME` and `FREQ` are validated but otherwise ignored.
+///
+/// Backups and loads also use the form `RESTORE key 0 payload MERGEGROUPS`, which adds a fragment
+/// of consumer groups and producers to an existing stream.
 fn restore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    if args.len() == 5 && args.matches_keyword(4, "MERGEGROUPS") && &args[2] == b"0" {
+        cx.key(&args[1]).merge_stream_groups(&args[3])?;
+        reply.ok();
+        return Ok(());
+    }
     let options = parse(args)?;
     cx.key(&args[1]).restore(&args[3], options.if_taken, |now| {
         let deadline =

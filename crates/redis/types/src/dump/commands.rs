@@ -5,8 +5,8 @@ use std::io;
 use aryavarth_resp::{Command, cmd};
 
 use super::{
-    ChunkedModuleValue, DumpedKey, DumpedValue, LargeValueReader, PIECE, add_key_to_error,
-    malformed,
+    ChunkedModuleValue, DumpedKey, DumpedValue, LargeValueReader, PIECE, StreamState,
+    add_key_to_error, malformed,
 };
 use crate::hash::LATEST_DEADLINE;
 use crate::rdb::{self, EntryId, ModuleField, Object, Stream};
@@ -65,12 +65,19 @@ impl DumpedKey<'_> {
             }
             return Ok(());
         };
+        // Small consumer groups and producers are part of the payload that creates the key. Large
+        // ones follow the entries, because a replica can claim only entries that exist.
+        let (state, stored) = match state {
+            StreamState::Loaded(state) => (state, None),
+            StreamState::Stored(stored) => (stored.counters.clone(), Some(stored)),
+        };
         let counters = xsetid_command(&self.name, &state);
         let Stream { groups, producers, .. } = state;
-        // Restore consumer groups and producers first, because only `RESTORE` preserves their full
-        // state.
         add(self.restore(&Object::Stream(Stream { groups, producers, ..Stream::default() }), None))?;
         large.pieces().try_for_each(|piece| emit_append_commands(&self.name, &piece?, 0, add))?;
+        if let Some(stored) = stored {
+            stored.emit_fragments(&self.name, add)?;
+        }
         add(counters)
     }
 

@@ -6,7 +6,9 @@ use std::ops::Range;
 
 use aryavarth::ValueTag;
 
-use super::{DumpReader, DumpedValue, PIECE, invalid, malformed, too_long};
+use super::{
+    DumpReader, DumpedValue, PIECE, StreamState, StreamStateReader, invalid, malformed, too_long,
+};
 use crate::chunks;
 use crate::elements::{
     CollectionId, CollectionPart, CompactEncodingState, Element, PrimaryPartRange, root,
@@ -61,10 +63,12 @@ impl<'r> LargeValueReader<'r> {
             return Ok(Some(DumpedValue::Large(self)));
         }
         let whole = match (self.stream_state()?, first.pop()) {
-            (Some(state), Some(Object::Stream(rdb::Stream { entries, .. }))) => {
-                Some(Object::Stream(rdb::Stream { entries, ..state }))
-            }
-            (Some(state), _) => Some(Object::Stream(state)),
+            (Some(StreamState::Stored(_)), _) => return Ok(Some(DumpedValue::Large(self))),
+            (
+                Some(StreamState::Loaded(state)),
+                Some(Object::Stream(rdb::Stream { entries, .. })),
+            ) => Some(Object::Stream(rdb::Stream { entries, ..state })),
+            (Some(StreamState::Loaded(state)), _) => Some(Object::Stream(state)),
             (None, piece) => piece,
         };
         Ok(whole.map(DumpedValue::Whole))
@@ -72,7 +76,7 @@ impl<'r> LargeValueReader<'r> {
 
     /// Iterates over the collection's elements or the string's bytes in non-empty pieces, in order.
     /// For a stream, the pieces contain only entries, and the rest comes from
-    /// [`stream_state`](LargeValueReader::stream_state).
+    /// `stream_state`.
     pub fn pieces(&self) -> Box<dyn Iterator<Item = io::Result<Object>> + '_> {
         let range = match self.value_type {
             ValueType::String => return Box::new(self.bytes()),
@@ -111,24 +115,38 @@ impl<'r> LargeValueReader<'r> {
 
     /// Returns a stream's counters and consumer groups without its entries, or `None` if the value
     /// is not a stream.
-    pub fn stream_state(&self) -> io::Result<Option<rdb::Stream>> {
+    pub(crate) fn stream_state(&self) -> io::Result<Option<StreamState<'r>>> {
         if self.value_type != ValueType::Stream {
             return Ok(None);
         }
         let all = self.id.key_range(self.parts);
         let blocks = self.blocks();
         let before = self.reader.elements(all.start..blocks.start);
-        let elements = before.chain(self.reader.elements(blocks.end..all.end));
-        let state = self.object(elements.collect::<io::Result<_>>()?).ok_or_else(malformed)?;
+        let mut elements = Vec::new();
+        let mut length = 0;
+        for element in before.chain(self.reader.elements(blocks.end..all.end)) {
+            let element = element?;
+            length += element.key.len() + element.value.len();
+            elements.push(element);
+            if length > PIECE {
+                let first = elements
+                    .first()
+                    .filter(|it| ElementKey::parse(it.suffix()) == Some(ElementKey::State));
+                let stored =
+                    first.and_then(|it| StreamStateReader::new(self.reader, self.id, &it.value));
+                return Ok(Some(StreamState::Stored(stored.ok_or_else(malformed)?)));
+            }
+        }
+        let state = self.object(elements).ok_or_else(malformed)?;
         validity::validate_object(&state).map_err(invalid)?;
         match self.reader.without_expired(state) {
-            Some(Object::Stream(state)) => Ok(Some(state)),
+            Some(Object::Stream(state)) => Ok(Some(StreamState::Loaded(state))),
             _ => Err(malformed()),
         }
     }
 
     /// Returns whether the stream has idempotent producers, reading at most two elements.
-    pub(super) fn has_idempotent_producers(&self) -> io::Result<bool> {
+    pub(crate) fn has_idempotent_producers(&self) -> io::Result<bool> {
         let first = |(from, to): (Vec<u8>, Vec<u8>)| {
             let range = self.id.element_key(CollectionPart::Stream, &from)
                 ..self.id.element_key(CollectionPart::Stream, &to);

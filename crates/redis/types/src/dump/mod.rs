@@ -17,6 +17,7 @@
 mod chunked;
 mod commands;
 mod large;
+mod stream_state;
 #[cfg(test)]
 mod tests;
 
@@ -32,6 +33,7 @@ use aryavarth_topology::{ELEMENTS, Slot};
 pub use self::chunked::ChunkedModuleValue;
 pub use self::commands::{emit_append_commands, xsetid_command};
 pub use self::large::LargeValueReader;
+pub(crate) use self::stream_state::{StoredGroup, StreamState, StreamStateReader};
 use crate::blocks::{self, InsertionOrder};
 use crate::elements::{self, CollectionId, CollectionPart, Element, PrimaryPartRange};
 use crate::json::Json;

@@ -4,6 +4,7 @@ use aryavarth::{WriteBatch, WriteEffect};
 
 use super::*;
 use crate::rdb::{self, EntryId, Format, HashField, RdbItem, RdbWriter, StreamEntry};
+use crate::stream::{Groups, IdempotentMessage, IdempotentProducers, StreamId};
 
 const LATER: u64 = 1 << 45;
 
@@ -179,5 +180,134 @@ fn chunked_module_values_round_trip() {
         let Some(RdbItem::Entry(entry)) = file.read_item().unwrap() else { panic!("no key") };
         assert!(entry.value == rdb::RdbValue::Object(object) && entry.expires_at == Some(LATER));
         assert_eq!(file.read_item().unwrap(), None);
+    }
+}
+
+/// Returns a stream whose groups and producers exceed one piece. Its consumers are interleaved, one
+/// of them owns half of the pending entries, and the nameless one holds released entries.
+fn stream_with_large_state() -> rdb::Stream {
+    let consumer = |number: u64| match number {
+        0 => rdb::Consumer { name: Vec::new(), seen_at: 0, active_at: None },
+        _ => rdb::Consumer {
+            name: format!("consumer {number:030}").into_bytes(),
+            seen_at: number,
+            active_at: Some(number),
+        },
+    };
+    let pending = |number: u64| rdb::PendingEntry {
+        id: EntryId::new(number + 1, 7),
+        consumer: if number % 2 == 1 { 101 } else { number as usize % 200 },
+        delivered_at: if number.is_multiple_of(200) { 24 - number / 200 } else { LATER + number },
+        deliveries: number,
+    };
+    let group = |number: u8| rdb::ConsumerGroup {
+        consumers: (0..200).map(consumer).collect(),
+        pending: (0..5000).map(pending).collect(),
+        ..rdb::ConsumerGroup::empty(vec![b'a' + number], EntryId::new(5000, 7), Some(5000))
+    };
+    let message = |number: u64| {
+        let producer = format!("producer {:02}", number % 30).into_bytes();
+        let name = format!("message {number}").into_bytes();
+        (IdempotentMessage { producer, name }, StreamId::new(LATER, number))
+    };
+    let ids = (0..1500).map(message).collect();
+    let producers = IdempotentProducers { ids, added: 1500, duplicates: 2, ..Default::default() };
+    rdb::Stream {
+        last_id: EntryId::new(5000, 7),
+        groups: (0..4).map(group).collect(),
+        producers: Some(Box::new(producers)),
+        ..rdb::Stream::default()
+    }
+}
+
+fn rdb_file_of(key: &DumpedKey<'_>, format: Format) -> Vec<u8> {
+    let mut writer = RdbWriter::begin(Vec::new(), format, &[]).unwrap();
+    writer.append_key(key).unwrap();
+    writer.finish().unwrap()
+}
+
+/// Returns the pieces of the values in `file`, which is read with 2 MiB of memory.
+fn pieces_of(file: &[u8]) -> Vec<rdb::RdbValue> {
+    let reader = rdb::RdbReader::open(file, 1 << 30).unwrap().with_memory_limit(2 << 20);
+    let mut reader = reader.with_chunked_reading(|| Ok(io::Cursor::new(Vec::<u8>::new())));
+    let mut pieces = Vec::new();
+    while let Some(RdbItem::Entry(entry) | RdbItem::More(entry)) = reader.read_item().unwrap() {
+        pieces.push(entry.value);
+    }
+    pieces
+}
+
+/// Asserts that the fragments among `commands` are small, and that they add up to `expected`.
+fn assert_fragments_restore(commands: &[aryavarth_resp::Command], expected: &rdb::Stream) {
+    let mut groups = Groups::new();
+    let mut producers = IdempotentProducers::default();
+    for command in commands {
+        let bytes = command.to_resp_bytes();
+        let Some(start) = bytes.strip_suffix(b"\r\n$11\r\nMERGEGROUPS\r\n") else { continue };
+        let payload = start.splitn(9, |byte| *byte == b'\n').nth(8).unwrap();
+        assert!(payload.len() < 100_000);
+        let Ok(Object::Stream(fragment)) = rdb::decode(payload, usize::MAX) else { panic!() };
+        for part in &fragment.groups {
+            let group = groups.entry(part.name.clone()).or_default();
+            group.last_id = StreamId::new(part.last_id.millis, part.last_id.number);
+            group.entries_read = part.entries_read;
+            group.merge_fragment(part);
+        }
+        if let Some(mut part) = fragment.producers {
+            part.ids.append(&mut producers.ids);
+            producers = *part;
+        }
+    }
+    let (_, packed) = types::pack(Object::Stream(expected.clone())).unwrap();
+    assert!(Stream::parse(&packed).unwrap().groups() == Some(groups));
+    assert!(expected.producers.as_deref() == Some(&producers));
+}
+
+#[test]
+fn large_stream_state_is_saved_backed_up_and_loaded_in_fragments() {
+    let stream = stream_with_large_state();
+    let store = store_with(Object::Stream(stream.clone()));
+    let reader = DumpReader::new(&store).unwrap();
+    let key = reader.keys(&store, ALL_SLOTS).next().unwrap().unwrap();
+    assert!(matches!(key.value, DumpedValue::Large(_)));
+    let value = DumpedValue::Whole(Object::Stream(stream.clone()));
+    let whole = DumpedKey { name: key.name.clone(), expires_at: key.expires_at, value };
+    for format in [Format::Redis6, Format::Redis7, Format::Redis8_6] {
+        assert!(rdb_file_of(&key, format) == rdb_file_of(&whole, format));
+    }
+
+    let mut commands = Vec::new();
+    let mut collect = |command: aryavarth_resp::Command| {
+        commands.push(command);
+        Ok(())
+    };
+    key.emit_restore_commands(&mut collect).unwrap();
+    assert_fragments_restore(&commands, &stream);
+
+    commands.clear();
+    for piece in pieces_of(&rdb_file_of(&whole, Format::Redis8_6)) {
+        match piece {
+            rdb::RdbValue::Commands(more) => commands.extend(more),
+            other => assert!(matches!(other, rdb::RdbValue::Object(_)), "{other:?}"),
+        }
+    }
+    assert_fragments_restore(&commands, &stream);
+}
+
+#[test]
+fn inconsistent_large_stream_state_is_reported_as_malformed() {
+    let defects: [fn(&mut rdb::ConsumerGroup); 4] = [
+        |group| group.name = b"a".to_vec(),
+        |group| group.consumers[1].name.clear(),
+        |group| group.pending.swap(3, 4),
+        |group| group.pending[3].consumer = 999,
+    ];
+    for defect in defects {
+        let mut stream = stream_with_large_state();
+        defect(&mut stream.groups[1]);
+        let value = DumpedValue::Whole(Object::Stream(stream));
+        let key = DumpedKey { name: b"key".to_vec(), expires_at: None, value };
+        let pieces = pieces_of(&rdb_file_of(&key, Format::Redis8_6));
+        assert!(pieces.len() > 2 && pieces.last() == Some(&rdb::RdbValue::Malformed));
     }
 }

@@ -36,6 +36,7 @@ pub(crate) mod module;
 mod object;
 mod read;
 mod stream;
+mod stream_fragments;
 mod string;
 mod write;
 mod ziplist;
@@ -51,6 +52,8 @@ pub use object::{
     Consumer, ConsumerGroup, EntryId, HashField, Object, PendingEntry, Stream, StreamEntries,
     StreamEntry,
 };
+pub(crate) use stream_fragments::FragmentBuilder;
+pub use stream_fragments::MAX_FRAGMENT_ITEMS;
 pub use string::ReserveMemoryFn;
 pub use write::{
     Format, convert_stream_to_redis_6, encode, encode_for_valkey, encode_lossless, encode_string,

@@ -113,6 +113,13 @@ pub struct ConsumerGroup {
     pub pending: Vec<PendingEntry>,
 }
 
+impl ConsumerGroup {
+    /// Creates a group without consumers and pending entries.
+    pub fn empty(name: Vec<u8>, last_id: EntryId, entries_read: Option<u64>) -> ConsumerGroup {
+        ConsumerGroup { name, last_id, entries_read, consumers: Vec::new(), pending: Vec::new() }
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Consumer {
     pub name: Vec<u8>,

@@ -19,7 +19,9 @@
 use super::object::{Consumer, ConsumerGroup, EntryId, PendingEntry, Stream, StreamEntries};
 use super::read::kind;
 use super::string::{Reader, write_length, write_string};
-use crate::stream::{IdempotentMessage, IdempotentProducers, MessageRetention, StreamId};
+use crate::stream::{
+    IdempotentMessage, IdempotentProducers, MAX_GROUP_NAME_LENGTH, MessageRetention, StreamId,
+};
 
 /// The version of the RDB stream encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,15 +82,7 @@ pub(super) fn read_metadata(
     layout: StreamLayout,
     entries: StreamEntries,
 ) -> Option<(Stream, u64)> {
-    let length = reader.read_length()?;
-    let last_id = read_id(reader)?;
-    let mut stream = Stream { entries, last_id, entries_added: length, ..Stream::default() };
-    if layout >= StreamLayout::Second {
-        // Discard the stored first ID, which can be derived from the first entry.
-        read_id(reader)?;
-        stream.max_deleted_id = read_id(reader)?;
-        stream.entries_added = reader.read_length()?;
-    }
+    let (mut stream, length) = read_counters(reader, layout, entries)?;
     for _ in 0..reader.read_count()? {
         let group = group(reader, &stream, layout)?;
         stream.groups.push(group);
@@ -97,6 +91,24 @@ pub(super) fn read_metadata(
         stream.producers = Some(read_producers(reader)?)
             .filter(IdempotentProducers::has_non_default_state)
             .map(Box::new);
+    }
+    Some((stream, length))
+}
+
+/// Like [`read_metadata`], but stops before the consumer groups.
+pub(super) fn read_counters(
+    reader: &mut Reader<'_>,
+    layout: StreamLayout,
+    entries: StreamEntries,
+) -> Option<(Stream, u64)> {
+    let length = reader.read_length()?;
+    let last_id = read_id(reader)?;
+    let mut stream = Stream { entries, last_id, entries_added: length, ..Stream::default() };
+    if layout >= StreamLayout::Second {
+        // Discard the stored first ID, which can be derived from the first entry.
+        read_id(reader)?;
+        stream.max_deleted_id = read_id(reader)?;
+        stream.entries_added = reader.read_length()?;
     }
     Some((stream, length))
 }
@@ -157,7 +169,7 @@ fn group(reader: &mut Reader<'_>, stream: &Stream, layout: StreamLayout) -> Opti
     let name = reader.read_string()?.into_owned();
     let last_id = read_id(reader)?;
     let entries_read = match layout {
-        StreamLayout::First => entries_up_to(stream, last_id),
+        StreamLayout::First => entries_up_to(stream, stream.entries.first_id(), last_id),
         _ => Some(reader.read_length()?).filter(|count| *count != u64::MAX),
     };
     let mut pending = Vec::new();
@@ -165,6 +177,7 @@ fn group(reader: &mut Reader<'_>, stream: &Stream, layout: StreamLayout) -> Opti
         let id = node_id(reader.read_bytes(16)?)?;
         let delivered_at = reader.read_u64()?;
         let deliveries = reader.read_length()?;
+        reader.reserve_memory(0)?;
         pending.push((id, delivered_at, deliveries, None));
     }
     if !pending.is_sorted_by(|one, next| one.0 < next.0) {
@@ -185,6 +198,7 @@ fn group(reader: &mut Reader<'_>, stream: &Stream, layout: StreamLayout) -> Opti
         }
         Some(count)
     };
+    let group_name_length = name.len();
     let mut consumers = Vec::new();
     for number in 0..reader.read_count()? {
         let name = reader.read_string()?.into_owned();
@@ -195,8 +209,14 @@ fn group(reader: &mut Reader<'_>, stream: &Stream, layout: StreamLayout) -> Opti
             }
             _ => Some(seen_at),
         };
+        let count = assign(reader, number, List::Own)?;
+        // A large stream stores both names with each pending entry, unless they are so long that
+        // the stream remains a single record.
+        let names = group_name_length + name.len();
+        if names <= MAX_GROUP_NAME_LENGTH {
+            reader.reserve_memory(names.saturating_mul(count + 1))?;
+        }
         consumers.push(Consumer { name, seen_at, active_at });
-        assign(reader, number, List::Own)?;
     }
     // Entries released by `XNACK` are assigned to a consumer with an empty name, and their release
     // order is stored as the delivery time. See `stream::released`.
@@ -217,8 +237,12 @@ fn group(reader: &mut Reader<'_>, stream: &Stream, layout: StreamLayout) -> Opti
 
 /// Returns the number of entries up to `id` if it can be inferred, for old streams that do not
 /// store this count. Redis estimates it the same way.
-fn entries_up_to(stream: &Stream, id: EntryId) -> Option<u64> {
-    let Some(first) = stream.entries.first_id() else { return Some(0) };
+pub(super) fn entries_up_to(
+    stream: &Stream,
+    first_id: Option<EntryId>,
+    id: EntryId,
+) -> Option<u64> {
+    let Some(first) = first_id else { return Some(0) };
     if id == stream.last_id {
         Some(stream.entries_added)
     } else if id < first {
@@ -245,13 +269,7 @@ pub(super) fn write_metadata(
     layout: StreamLayout,
     out: &mut Vec<u8>,
 ) {
-    write_length(out, length);
-    write_id(out, stream.last_id);
-    if layout > StreamLayout::First {
-        write_id(out, first_id.unwrap_or_default());
-        write_id(out, stream.max_deleted_id);
-        write_length(out, stream.entries_added);
-    }
+    write_counters(stream, (length, first_id), layout, out);
     write_length(out, stream.groups.len() as u64);
     stream.groups.iter().for_each(|group| write_group(group, layout, out));
     if layout == StreamLayout::Fourth {
@@ -262,7 +280,23 @@ pub(super) fn write_metadata(
     }
 }
 
-fn id_bytes(id: EntryId) -> [u8; 16] {
+/// Like [`write_metadata`], but stops before the consumer groups.
+pub(super) fn write_counters(
+    stream: &Stream,
+    (length, first_id): (u64, Option<EntryId>),
+    layout: StreamLayout,
+    out: &mut Vec<u8>,
+) {
+    write_length(out, length);
+    write_id(out, stream.last_id);
+    if layout > StreamLayout::First {
+        write_id(out, first_id.unwrap_or_default());
+        write_id(out, stream.max_deleted_id);
+        write_length(out, stream.entries_added);
+    }
+}
+
+pub(super) fn id_bytes(id: EntryId) -> [u8; 16] {
     (u128::from(id.millis) << 64 | u128::from(id.number)).to_be_bytes()
 }
 
@@ -271,27 +305,42 @@ fn write_id(out: &mut Vec<u8>, id: EntryId) {
     write_length(out, id.number);
 }
 
-fn write_group(group: &ConsumerGroup, layout: StreamLayout, out: &mut Vec<u8>) {
+pub(super) fn write_group_header(group: &ConsumerGroup, layout: StreamLayout, out: &mut Vec<u8>) {
     write_string(out, &group.name);
     write_id(out, group.last_id);
     if layout > StreamLayout::First {
         write_length(out, group.entries_read.unwrap_or(u64::MAX));
     }
-    write_length(out, group.pending.len() as u64);
-    for entry in &group.pending {
-        out.extend_from_slice(&id_bytes(entry.id));
-        out.extend_from_slice(&entry.delivered_at.to_le_bytes());
-        write_length(out, entry.deliveries);
+}
+
+pub(super) fn write_pending(entry: &PendingEntry, out: &mut Vec<u8>) {
+    out.extend_from_slice(&id_bytes(entry.id));
+    out.extend_from_slice(&entry.delivered_at.to_le_bytes());
+    write_length(out, entry.deliveries);
+}
+
+/// Writes a consumer without the IDs of its pending entries.
+pub(super) fn write_consumer(consumer: &Consumer, layout: StreamLayout, out: &mut Vec<u8>) {
+    write_string(out, &consumer.name);
+    out.extend_from_slice(&consumer.seen_at.to_le_bytes());
+    if layout > StreamLayout::Second {
+        out.extend_from_slice(&consumer.active_at.unwrap_or(u64::MAX).to_le_bytes());
     }
+}
+
+fn write_group(group: &ConsumerGroup, layout: StreamLayout, out: &mut Vec<u8>) {
+    write_group_header(group, layout, out);
+    write_length(out, group.pending.len() as u64);
+    group.pending.iter().for_each(|entry| write_pending(entry, out));
     write_length(out, group.consumers.len() as u64);
+    let mut by_consumer: Vec<&PendingEntry> = group.pending.iter().collect();
+    by_consumer.sort_by_key(|entry| entry.consumer);
+    let mut rest = by_consumer.as_slice();
     for (number, consumer) in group.consumers.iter().enumerate() {
-        write_string(out, &consumer.name);
-        out.extend_from_slice(&consumer.seen_at.to_le_bytes());
-        if layout > StreamLayout::Second {
-            out.extend_from_slice(&consumer.active_at.unwrap_or(u64::MAX).to_le_bytes());
-        }
-        let own = || group.pending.iter().filter(|entry| entry.consumer == number);
-        write_length(out, own().count() as u64);
-        own().for_each(|entry| out.extend_from_slice(&id_bytes(entry.id)));
+        let (own, later) = rest.split_at(rest.partition_point(|entry| entry.consumer == number));
+        rest = later;
+        write_consumer(consumer, layout, out);
+        write_length(out, own.len() as u64);
+        own.iter().for_each(|entry| out.extend_from_slice(&id_bytes(entry.id)));
     }
 }

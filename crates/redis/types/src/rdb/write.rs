@@ -248,12 +248,20 @@ impl RdbValueSummary {
 
     /// Writes the counters, groups and producers that follow a stream's entries.
     pub fn write_stream_metadata(&self, state: &Stream, out: &mut Vec<u8>) {
-        let layout = match self.rdb_type_and_version().0 {
+        stream::write_metadata(state, (self.entries, self.first_id), self.stream_layout(), out);
+    }
+
+    /// Writes only the counters that follow a stream's entries.
+    pub fn write_stream_counters(&self, counters: &Stream, out: &mut Vec<u8>) {
+        stream::write_counters(counters, (self.entries, self.first_id), self.stream_layout(), out);
+    }
+
+    pub fn stream_layout(&self) -> StreamLayout {
+        match self.rdb_type_and_version().0 {
             kind::STREAM_1 => StreamLayout::First,
             kind::STREAM_4 => StreamLayout::Fourth,
             _ => StreamLayout::Second,
-        };
-        stream::write_metadata(state, (self.entries, self.first_id), layout, out);
+        }
     }
 
     fn write_field(&self, field: &HashField, out: &mut Vec<u8>) {

@@ -1,7 +1,8 @@
 //! Converts streams to and from the plain representation used by `DUMP`, `RESTORE` and exports.
 
 use super::{
-    Block, Group, Groups, IdempotentProducers, PendingEntry, Stream, StreamEntries, StreamId, group,
+    Block, Group, Groups, IdempotentProducers, PendingEntry, RELEASE_COUNTER_LIMIT,
+    RELEASED_ENTRY_HOLDER, Stream, StreamEntries, StreamId, group,
 };
 use crate::listpack;
 use crate::rdb::{self, EntryId, Object};
@@ -94,25 +95,63 @@ fn to_rdb_group(name: Vec<u8>, mut group: Group) -> rdb::ConsumerGroup {
 /// Converts an RDB consumer group to the internal form. Returns `None` if a consumer name is
 /// duplicated or a pending entry has no consumer.
 fn from_rdb_group(object: rdb::ConsumerGroup) -> Option<(Vec<u8>, Group)> {
-    let time = |time: u64| i64::try_from(time).unwrap_or(i64::MAX);
     let mut group = Group {
         last_id: from_rdb_id(object.last_id),
         entries_read: object.entries_read,
         ..Group::default()
     };
-    for consumer in &object.consumers {
+    // Insert the consumers in name order, so that no insertion has to move the others.
+    let mut sorted: Vec<_> = object.consumers.iter().collect();
+    sorted.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+    for consumer in sorted {
         let place = group.find_consumer(&consumer.name).err()?;
-        group.create_consumer_at(place, &consumer.name, time(consumer.seen_at));
-        group.consumers[place].active_at = consumer.active_at.map(time);
+        group.create_consumer_at(place, &consumer.name, signed(consumer.seen_at));
+        group.consumers[place].active_at = consumer.active_at.map(signed);
     }
     for pending in &object.pending {
         let consumer = group.find_consumer(&object.consumers.get(pending.consumer)?.name).ok()?;
-        let delivered_at = time(pending.delivered_at);
-        let deliveries = time(pending.deliveries);
+        let delivered_at = signed(pending.delivered_at);
+        let deliveries = signed(pending.deliveries);
         group
             .pending
             .insert(from_rdb_id(pending.id), PendingEntry { consumer, delivered_at, deliveries });
     }
     group.import_nacked_entries();
     Some((object.name, group))
+}
+
+impl Group {
+    /// Adds the consumers and pending entries of a validated `fragment`. Existing consumers keep
+    /// their timestamps, and entries released by `XNACK` keep their release counters, so that their
+    /// order is preserved across fragments.
+    pub fn merge_fragment(&mut self, fragment: &rdb::ConsumerGroup) {
+        for consumer in &fragment.consumers {
+            let is_placeholder = consumer.name.is_empty() && consumer.seen_at == 0;
+            if !is_placeholder && let Err(index) = self.find_consumer(&consumer.name) {
+                self.create_consumer_at(index, &consumer.name, signed(consumer.seen_at));
+                self.consumers[index].active_at = consumer.active_at.map(signed);
+            }
+        }
+        for entry in &fragment.pending {
+            let delivered_at = signed(entry.delivered_at);
+            let name = fragment.consumers[entry.consumer].name.as_slice();
+            let is_released = name.is_empty() && delivered_at < RELEASE_COUNTER_LIMIT;
+            let owner = if is_released { RELEASED_ENTRY_HOLDER } else { name };
+            let consumer = self.find_consumer(owner).unwrap_or_else(|index| {
+                self.create_consumer_at(index, owner, 0);
+                index
+            });
+            if is_released {
+                let holder = &mut self.consumers[consumer];
+                holder.seen_at = holder.seen_at.max(delivered_at + 1);
+            }
+            let deliveries = signed(entry.deliveries);
+            self.pending
+                .insert(from_rdb_id(entry.id), PendingEntry { consumer, delivered_at, deliveries });
+        }
+    }
+}
+
+fn signed(number: u64) -> i64 {
+    i64::try_from(number).unwrap_or(i64::MAX)
 }

@@ -42,11 +42,13 @@ use std::collections::VecDeque;
 
 pub use self::block::{Block, BlockIdSummary, BlockSizeLimits, BlockSummary, StreamBlockEntry};
 pub use self::deletion::{DeletionPolicy, PerEntryTrimmer};
+pub(crate) use self::elements::decode_consumer;
 pub use self::elements::{
     ElementKey, GROUP_KEYS, LoadedElement, MAX_GROUP_NAME_LENGTH, MAX_INDEXED_GROUP_NAME_LENGTH,
     PIECE_KEYS, PendingElement, PendingList, REMOVED_LIST_KEYS, decode_block_piece, is_packable,
     is_valid_element, piece_key, state_key,
 };
+pub(crate) use self::group::decode_group_record;
 pub use self::group::{Consumer, Group, Groups, PendingEntry};
 pub use self::id::{IdError, StreamId};
 pub use self::packed_entries::StreamEntries;

@@ -97,6 +97,14 @@ impl KeyHandle<'_, '_, '_> {
         restore::restore(self.cx, self.key, payload, if_taken, deadline)
     }
 
+    /// Adds the consumer groups and idempotent producers in a `DUMP` payload to the key's stream.
+    ///
+    /// # Errors
+    /// Fails if the key holds no stream, or if the payload is not a small stream without entries.
+    pub fn merge_stream_groups(&mut self, payload: &[u8]) -> CommandResult {
+        restore::merge_groups(self.cx, self.key, payload)
+    }
+
     /// Appends the key's current value to the log again, or a removal if it has none, without
     /// publishing an event. Returns whether the key exists.
     pub fn rewrite(&mut self) -> Result<bool, CommandError> {

@@ -53,6 +53,20 @@ pub(in crate::handles) fn restore(
     cx.collections().put_whole_value(key, &Value { bytes, tag, expires_at }, RESTORE)
 }
 
+/// Adds the consumer groups and producers in a `DUMP` payload to the stream at `key`.
+pub(in crate::handles) fn merge_groups(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    payload: &[u8],
+) -> CommandResult {
+    cx.work_budget().declare_element_reads((payload.len() / BYTES_OF_ELEMENT) as u64)?;
+    let mut charge = cx.data().new_memory_charge(cx.caller.sender);
+    let rdb::Object::Stream(fragment) = decode(cx, payload, &mut charge)? else {
+        return Err(CommandError::from_reason(DumpError::Format));
+    };
+    cx.stream(key).merge_groups(fragment)
+}
+
 /// Converts a payload into the stored form of its value. Payloads from the command-line tool
 /// already use that form.
 fn unpack(
@@ -61,7 +75,7 @@ fn unpack(
     charge: &mut MemoryCharge<'_>,
 ) -> Result<(ValueTag, Vec<u8>), CommandError> {
     let unpacked = match sealed::decode_restore_payload(payload) {
-        None => decode(cx, payload, charge)?,
+        None => types::pack(decode(cx, payload, charge)?).ok(),
         Some(Err(_)) => return Err(CommandError::from_reason(DumpError::VersionOrChecksum)),
         // Reject a payload that holds only a large collection's metadata, because the elements it
         // points to are not included.
@@ -78,7 +92,7 @@ fn decode(
     cx: &mut Context<'_, '_>,
     payload: &[u8],
     charge: &mut MemoryCharge<'_>,
-) -> Result<Option<(ValueTag, Vec<u8>)>, CommandError> {
+) -> Result<rdb::Object, CommandError> {
     // `max-value-length` applies only to strings, because a collection can be split into many
     // records.
     let longest = match payload.first() {
@@ -107,6 +121,6 @@ fn decode(
         let mut object = decoded.map_err(CommandError::from_reason)?;
         let clock = cx.data().store.clock();
         object.convert_field_deadlines(|at| clock.to_expiry_time(UnixMillis(at)).0);
-        return Ok(types::pack(object).ok());
+        return Ok(object);
     }
 }

@@ -18,6 +18,7 @@ mod delivery;
 mod entries;
 mod group;
 mod group_parts;
+mod merge;
 mod needed;
 mod open;
 mod pending_range;

@@ -107,6 +107,27 @@ pub(super) fn skip_parts<R: BufRead>(
     Ok(())
 }
 
+/// Like [`skip_parts`], but calls `visit` after each field with its length in the file.
+pub(super) fn visit_fields<R: BufRead>(
+    parts: &[LayoutPart],
+    input: &mut RdbInput<R>,
+    visit: &mut impl FnMut(&mut RdbInput<R>, u64) -> Result<(), RdbError>,
+) -> Result<(), RdbError> {
+    for part in parts {
+        if let LayoutPart::Each(parts) = part {
+            for _ in 0..input.read_length()? {
+                visit_fields(parts, input, visit)?;
+            }
+        } else {
+            let start = input.offset();
+            skip_parts(&[*part], input)?;
+            let length = input.offset() - start;
+            visit(input, length)?;
+        }
+    }
+    Ok(())
+}
+
 /// Skips an array, which consists of an element count, an optional insert position, and each
 /// element's index, kind and value.
 pub(super) fn skip_array<R: BufRead>(input: &mut RdbInput<R>) -> Result<(), RdbError> {

@@ -22,6 +22,8 @@ mod module_pieces;
 mod pieces;
 mod search;
 mod stream_pieces;
+mod stream_state_parser;
+mod stream_state_writer;
 mod string_pieces;
 mod unsupported;
 mod writer;
@@ -132,7 +134,7 @@ pub enum RdbValue {
         offset: u64,
         bytes: Vec<u8>,
     },
-    /// Part of a large module value, expressed as the commands that recreate that part.
+    /// Part of a large module value or stream, expressed as the commands that recreate that part.
     Commands(Vec<Command>),
     /// A value whose type is not supported here. Holds the type name, such as `array` or
     /// `TSDB-TYPE`.

@@ -33,7 +33,7 @@ const LATER: ChunkLimits = ChunkLimits { bytes: 1 << 20, elements: 1000 };
 #[derive(Clone, Copy)]
 pub(super) struct ChunkLimits {
     pub bytes: u64,
-    elements: u64,
+    pub elements: u64,
 }
 
 /// The part of a collection that is not read yet.

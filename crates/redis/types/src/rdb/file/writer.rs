@@ -4,8 +4,9 @@
 use std::io::{self, Write};
 
 use super::opcode;
+use super::stream_state_writer::StreamStateWriter;
 use crate::catalog;
-use crate::dump::{DumpedKey, DumpedValue, add_key_to_error};
+use crate::dump::{DumpedKey, DumpedValue, LargeValueReader, StreamState, add_key_to_error};
 use crate::rdb::string::{write_length, write_string};
 use crate::rdb::write::{Format, RdbValueSummary};
 use crate::rdb::{DumpError, crc64, encode_functions, module, open};
@@ -20,6 +21,7 @@ pub struct RdbWriter<W> {
     part: Vec<u8>,
     lost_field_deadlines: u64,
     lost_producers: u64,
+    has_validation_pass: bool,
 }
 
 impl<W: Write> RdbWriter<W> {
@@ -36,6 +38,7 @@ impl<W: Write> RdbWriter<W> {
             part,
             lost_field_deadlines: 0,
             lost_producers: 0,
+            has_validation_pass: true,
         };
         for (name, value) in settings {
             writer.part.push(opcode::SETTING);
@@ -44,6 +47,12 @@ impl<W: Write> RdbWriter<W> {
         }
         writer.write()?;
         Ok(writer)
+    }
+
+    /// Skips the extra pass that validates the consumer groups of a large stream before its key is
+    /// written. The caller must then discard the file after any error.
+    pub fn without_validation_pass(self) -> Self {
+        RdbWriter { has_validation_pass: false, ..self }
     }
 
     /// Returns how many hash field deadlines have been dropped because the target format cannot
@@ -119,29 +128,56 @@ impl<W: Write> RdbWriter<W> {
                 })?;
                 self.part.append(&mut fields);
             }
-            DumpedValue::Large(large) => {
-                let mut outline = RdbValueSummary::new(large.value_type, self.format);
-                let state = large.stream_state()?;
-                outline.has_producers =
-                    state.as_ref().is_some_and(|it| it.has_idempotent_producers());
-                for piece in large.pieces() {
-                    outline.add(&piece?);
-                    // The empty write gives the destination a chance to send a keep-alive or cancel
-                    // the dump.
-                    let _ = self.to.write(&[])?;
-                }
-                self.begin_key(key, &outline);
-                outline.write_header(&mut self.part);
-                for piece in large.pieces() {
-                    outline.write_chunk(&piece?, &mut self.part);
-                    self.write()?;
-                }
-                if let Some(state) = state {
-                    outline.write_stream_metadata(&state, &mut self.part);
-                }
-            }
+            DumpedValue::Large(large) => self.write_large_value(key, large)?,
         }
         self.write()
+    }
+
+    fn write_large_value(
+        &mut self,
+        key: &DumpedKey<'_>,
+        large: &LargeValueReader<'_>,
+    ) -> io::Result<()> {
+        let mut outline = RdbValueSummary::new(large.value_type, self.format);
+        let state = large.stream_state()?;
+        outline.has_producers = state.is_some() && large.has_idempotent_producers()?;
+        let layout = outline.stream_layout();
+        for piece in large.pieces() {
+            outline.add(&piece?);
+            self.keep_alive()?;
+        }
+        // An export may continue after an invalid key, so find any defect before writing the key.
+        if let Some(StreamState::Stored(stored)) = &state
+            && self.has_validation_pass
+        {
+            StreamStateWriter::write(stored, layout, &mut |_| Ok(()))?;
+        }
+        self.begin_key(key, &outline);
+        outline.write_header(&mut self.part);
+        for piece in large.pieces() {
+            outline.write_chunk(&piece?, &mut self.part);
+            self.write()?;
+        }
+        match &state {
+            None => {}
+            Some(StreamState::Loaded(state)) => {
+                outline.write_stream_metadata(state, &mut self.part)
+            }
+            Some(StreamState::Stored(stored)) => {
+                outline.write_stream_counters(&stored.counters, &mut self.part);
+                StreamStateWriter::write(stored, layout, &mut |bytes| {
+                    self.part.extend_from_slice(bytes);
+                    if bytes.is_empty() { self.keep_alive() } else { self.write() }
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Makes an empty write, which lets the destination send a keep-alive or cancel the dump.
+    fn keep_alive(&mut self) -> io::Result<()> {
+        let _ = self.to.write(&[])?;
+        Ok(())
     }
 
     fn begin_key(&mut self, key: &DumpedKey<'_>, outline: &RdbValueSummary) {

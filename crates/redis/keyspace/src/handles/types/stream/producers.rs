@@ -132,7 +132,7 @@ fn stored_messages(stream: &StreamEditor, now: u64) -> Option<(CollectionId, u64
 
 /// Returns the ID of the stream entry that was added for an idempotent message, or `None` if the
 /// message is unknown or has expired.
-fn look_up_message(
+pub(super) fn look_up_message(
     stream: &mut StreamEditor,
     cx: &mut Context<'_, '_>,
     message: &IdempotentMessage,
