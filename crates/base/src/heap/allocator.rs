@@ -2,7 +2,7 @@
 
 use std::alloc::{GlobalAlloc, Layout, System};
 
-use super::meter::record_allocation;
+use super::meter::{record_allocation, record_growth};
 
 /// A wrapper around the system allocator that records every allocation and deallocation in the
 /// calling thread's balance.
@@ -20,7 +20,7 @@ fn footprint(size: usize) -> isize {
 unsafe impl GlobalAlloc for CountingAllocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        record_allocation(footprint(layout.size()));
+        record_growth(footprint(layout.size()));
         // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`, which is all that
         // `System.alloc` requires.
         unsafe { System.alloc(layout) }
@@ -28,7 +28,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        record_allocation(footprint(layout.size()));
+        record_growth(footprint(layout.size()));
         // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc_zeroed`, which is all that
         // `System.alloc_zeroed` requires.
         unsafe { System.alloc_zeroed(layout) }
@@ -44,7 +44,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
 
     #[inline]
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        record_allocation(footprint(size).wrapping_sub(footprint(layout.size())));
+        record_growth(footprint(size).wrapping_sub(footprint(layout.size())));
         // SAFETY: the caller upholds the contract of `GlobalAlloc::realloc`, and every block of
         // this allocator comes from `System`.
         unsafe { System.realloc(pointer, layout, size) }

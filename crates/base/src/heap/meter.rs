@@ -9,11 +9,51 @@ thread_local! {
     /// differences are meaningful. It has no destructor, which lets the allocator use it until the
     /// thread exits.
     static BALANCE: Cell<isize> = const { Cell::new(0) };
+    /// The highest balance that was sampled for the thread's [`PeakMeter`].
+    static PEAK: Cell<isize> = const { Cell::new(0) };
 }
+
+/// Minimum size of an allocation that samples the peak, in bytes. Smaller allocations stay cheap,
+/// and are included in the next sample.
+const SAMPLED_BYTES: isize = 4096;
 
 #[inline(always)]
 pub(crate) fn record_allocation(bytes: isize) {
     BALANCE.with(|balance| balance.set(balance.get().wrapping_add(bytes)));
+}
+
+/// Like [`record_allocation`], but also samples the peak if the allocation is large.
+#[inline(always)]
+pub(super) fn record_growth(bytes: isize) {
+    record_allocation(bytes);
+    if bytes >= SAMPLED_BYTES {
+        sample_peak();
+    }
+}
+
+#[inline(always)]
+fn sample_peak() {
+    if BALANCE.get().wrapping_sub(PEAK.get()) > 0 {
+        PEAK.set(BALANCE.get());
+    }
+}
+
+/// Measures the highest growth of a thread's heap. A thread can use only one such meter at a time.
+pub(super) struct PeakMeter(HeapMeter);
+
+impl PeakMeter {
+    pub fn start() -> PeakMeter {
+        PEAK.set(BALANCE.get());
+        PeakMeter(HeapMeter::start())
+    }
+
+    /// Returns the highest growth in bytes, and restarts the meter.
+    pub fn take_peak_bytes(&mut self) -> usize {
+        sample_peak();
+        let peak = PEAK.get().wrapping_sub(self.0.start);
+        *self = PeakMeter::start();
+        usize::try_from(peak).unwrap_or(0)
+    }
 }
 
 /// Measures the net heap allocation of the thread that started the meter.

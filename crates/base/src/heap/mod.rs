@@ -19,9 +19,11 @@
 //! - All meters read 0 in a program that does not install the allocator, such as the simulation.
 
 mod allocator;
+mod jobs;
 mod meter;
 
 pub use self::allocator::CountingAllocator;
+pub use self::jobs::{BulkJob, JobStep};
 pub use self::meter::{
     HeapMeter, UnmeteredGuard, charge_to_current_thread, measure_heap_growth, run_unmetered,
 };

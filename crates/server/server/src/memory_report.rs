@@ -15,6 +15,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use aryavarth::Stats;
+use aryavarth_base::heap::BulkJob;
 use aryavarth_os::process;
 
 use crate::scripting::interpreter_memory;
@@ -23,7 +24,11 @@ use crate::server::Server;
 /// The highest memory usage sampled so far, in bytes. It is measured in the same way as
 /// `used_memory` on a server without `maxmemory`.
 #[derive(Debug, Default)]
-pub(crate) struct PeakMemory(AtomicU64);
+pub(crate) struct PeakMemory {
+    total: AtomicU64,
+    /// The peak of each job at the previous sample, so that an exceeded budget is logged only once.
+    jobs: [AtomicU64; BulkJob::ALL.len()],
+}
 
 /// The memory used by each component of the server, in bytes.
 pub(crate) struct MemoryBreakdown {
@@ -85,12 +90,26 @@ impl MemoryBreakdown {
 /// previous sample is used.
 pub(crate) fn sample_peak_memory(server: &Server) {
     sample_with(server, &server.data.store_stats());
+    let budget = job_budget(server);
+    for (job, sampled) in BulkJob::ALL.into_iter().zip(&server.peak_memory.jobs) {
+        let peak = job.peak_bytes();
+        if peak > sampled.swap(peak, Ordering::Relaxed).max(budget) {
+            let job = job.name();
+            tracing::warn!(job, peak, budget, "a job exceeded its memory budget: add memory");
+        }
+    }
+}
+
+/// Returns the memory budget of each [`BulkJob`] in bytes, which is the limit for one loaded value.
+/// A job that only writes stored data is never stopped, because that data would become unsavable.
+pub(crate) fn job_budget(server: &Server) -> u64 {
+    server.data.client_memory().input_limit()
 }
 
 fn sample_with(server: &Server, store: &Stats) {
     let parts =
         MemoryBreakdown::measure(server, store, server.data.client_memory().take_peak_bytes());
-    server.peak_memory.0.fetch_max(parts.total(), Ordering::Relaxed);
+    server.peak_memory.total.fetch_max(parts.total(), Ordering::Relaxed);
 }
 
 /// One measurement of the server's memory. All sizes are in bytes.
@@ -125,7 +144,7 @@ impl MemoryReport {
         let (used, peak, dataset) = match server.data.dataset_bytes() {
             Some(counted) => (counted, server.data.peak_dataset_bytes(), counted),
             None => {
-                let peak = server.peak_memory.0.fetch_max(total, Ordering::Relaxed).max(total);
+                let peak = server.peak_memory.total.fetch_max(total, Ordering::Relaxed).max(total);
                 (total, peak, parts.index)
             }
         };

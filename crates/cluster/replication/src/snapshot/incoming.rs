@@ -14,6 +14,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_base::heap::BulkJob;
 use aryavarth_raft::Response;
 use aryavarth_topology::group_name;
 use bytes::Bytes;
@@ -184,10 +185,14 @@ impl Incoming {
         // sent, so that it also detects a wrong chunk.
         let chunk =
             SnapshotChunk { number: self.chunks, ..chunk.map_err(invalid_snapshot_status)? };
-        let records = wire::decode_chunk(&chunk).map_err(invalid_snapshot_status)?;
+        let records = {
+            let _step = BulkJob::RaftSnapshotReceive.begin_step();
+            wire::decode_chunk(&chunk).map_err(invalid_snapshot_status)?
+        };
         let writing =
             self.permit.lock_for_chunk().await.map_err(|past| Status::aborted(past.to_string()))?;
         run_blocking(move || {
+            let _step = BulkJob::RaftSnapshotReceive.begin_step();
             self.install.chunk(&records)?;
             self.chunks += 1;
             drop(writing);

@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use aryavarth::Result;
+use aryavarth_base::heap::BulkJob;
 use aryavarth_topology::group_name;
 use bytes::Bytes;
 use prost::Message as _;
@@ -67,8 +68,10 @@ pub(super) fn start(
     // never be dropped.
     let replica = Arc::downgrade(replica);
     tokio::task::spawn_blocking(move || {
+        let mut step = BulkJob::RaftSnapshotSend.begin_step();
         let mut throttle = Throttle::begin();
         for read in reads {
+            step.advance();
             let Some(urgency) = replica.upgrade().map(|it| SnapshotUrgency::for_leader(&it)) else {
                 break;
             };

@@ -9,6 +9,7 @@ use aryavarth_backup::{
     BackupEntry, BackupSlotRange, BackupSource, Error, FullBackupWriter, Result, ShardSnapshotInfo,
     StreamReadOutcome, Watermark,
 };
+use aryavarth_base::heap::BulkJob;
 use aryavarth_keyspace::changes::{
     ChangePage, ChangeQuery, ChangeQueryStart, ChangeStreamPosition, ReadError, RecordedChange,
 };
@@ -115,7 +116,7 @@ impl<'s> ShardBackupSource<'s> {
         let slots = self.mark()?.slots;
         let observe = || (self.page(ChangeQueryStart::Newest), self.server.data.unix_millis().0);
         let queue = QueueIds::single(QueueId::from_shard(self.id));
-        let taken = Dump::begin_with_source(self.server, queue, basis, observe);
+        let taken = Dump::begin_with_source(self.server, BulkJob::Backup, queue, basis, observe);
         let (dump, (page, time)) = taken.map_err(|error| self.failed(error))?;
         let page = page.map_err(|error| self.failed(error))?;
         let position = page.ok_or_else(|| self.failed("change stream interrupted"))?.position;

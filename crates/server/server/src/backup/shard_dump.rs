@@ -21,6 +21,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, SyncSender, channel, sync_channel};
 use std::time::Duration;
 
+use aryavarth_base::heap::BulkJob;
 use aryavarth_connections::session::dump::{ShardDump, ShardDumpPart};
 use aryavarth_node::{ShardBackup, ShardBackupError};
 use aryavarth_resp::Command;
@@ -102,7 +103,7 @@ fn take(
             && released.recv_timeout(LONGEST_HOLD).is_ok()
     };
     let (dump, is_released) =
-        Dump::begin_with_source(server, server.data.queue_ids(), basis, wait)?;
+        Dump::begin_with_source(server, BulkJob::Backup, server.data.queue_ids(), basis, wait)?;
     if !is_released {
         return Err(io::Error::other("the writes have continued before DUMPDATA RELEASE"));
     }

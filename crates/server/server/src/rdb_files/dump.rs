@@ -5,6 +5,7 @@ use std::io::{self, Write};
 use std::ops::RangeInclusive;
 
 use aryavarth::{Error, Keyspace, KvStore, Sequence};
+use aryavarth_base::heap::{BulkJob, run_unmetered};
 use aryavarth_diagnostics::rdb_header::RdbOriginHeader;
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_keyspace::write_lock::WriteLock;
@@ -24,6 +25,8 @@ const LOADING: CommandError =
     CommandError::text("the server is loading, so its data is incomplete");
 
 pub(crate) struct Dump {
+    /// The owner of the memory that reading the dump allocates.
+    job: BulkJob,
     reader: DumpReader,
     /// The mapping from databases to keyspaces at the time of the dump, which a later `SWAPDB` may
     /// change.
@@ -81,6 +84,7 @@ impl Dump {
     /// Fails while the server is loading, or if a shard has pending writes and no quorum.
     pub fn begin<T>(
         server: &Server,
+        job: BulkJob,
         queue_ids: QueueIds,
         observe: impl FnOnce() -> T,
     ) -> io::Result<(Dump, T)> {
@@ -97,6 +101,7 @@ impl Dump {
                 |database| (database, server.data.databases().keyspace(database).clone());
             let sequence = server.data.last_sequence();
             let dump = Dump {
+                job,
                 sequence,
                 header: RdbOriginHeader::new(server.data.store_id(), sequence),
                 reader: server.data.begin_dump()?,
@@ -114,16 +119,17 @@ impl Dump {
     /// store's files are hard-linked.
     pub fn begin_with_source<T>(
         server: &Server,
+        job: BulkJob,
         queue_ids: QueueIds,
         basis: DumpSource,
         observe: impl FnOnce() -> T,
     ) -> io::Result<(Dump, T)> {
         if basis == DumpSource::Snapshot {
-            return Dump::begin(server, queue_ids, observe);
+            return Dump::begin(server, job, queue_ids, observe);
         }
         let copy = StoreCopy::reserve_folder(&server.data);
         let link = || (observe(), copy.hard_link_files(&server.data));
-        let (mut dump, (observed, linked)) = Dump::begin(server, queue_ids, link)?;
+        let (mut dump, (observed, linked)) = Dump::begin(server, job, queue_ids, link)?;
         linked.map_err(io::Error::other)?;
         let copy = copy.open()?;
         for (_, keyspace) in &mut dump.databases {
@@ -141,10 +147,15 @@ impl Dump {
         slots: RangeInclusive<u16>,
         add: &mut dyn FnMut(Database, Command) -> io::Result<()>,
     ) -> io::Result<u64> {
+        let mut step = self.job.begin_step();
         let mut keys = 0;
         for (database, keyspace) in &self.databases {
             for key in self.keys(keyspace, slots.clone()) {
-                key?.emit_restore_commands(&mut |command| add(*database, command))?;
+                key?.emit_restore_commands(&mut |command| {
+                    let added = add(*database, command);
+                    step.advance();
+                    added
+                })?;
                 keys += 1;
             }
         }
@@ -187,7 +198,9 @@ impl Dump {
         let (name, mark) = self.header.aux_field();
         let own = [("redis-ver", REDIS_VERSION), ("redis-bits", "64"), (name, &mark)];
         let settings = [&own, settings].concat();
-        let mut writer = RdbWriter::begin(to, format, &settings)?;
+        let mut step = self.job.begin_step();
+        let mut writer =
+            RdbWriter::begin(UnmeteredOutput(to), format, &settings)?.without_validation_pass();
         let mut keys = 0;
         writer.write_catalog(&self.catalog)?;
         for (database, keyspace) in &self.databases {
@@ -201,6 +214,7 @@ impl Dump {
                     )?;
                 }
                 writer.append_key(&key?)?;
+                step.advance();
                 keys += 1;
             }
         }
@@ -208,5 +222,23 @@ impl Dump {
         let lost_producers = writer.dropped_producer_state_count();
         writer.finish()?;
         Ok(RdbWriteSummary { keys, lost_field_deadlines, lost_producers })
+    }
+}
+
+/// An output whose allocations do not count towards a job. Buffers that it passes to another thread
+/// would otherwise appear to accumulate while a large key is written.
+struct UnmeteredOutput<W>(W);
+
+impl<W: Write> Write for UnmeteredOutput<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        run_unmetered(|| self.0.write(bytes))
+    }
+
+    fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        run_unmetered(|| self.0.write_all(bytes))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
     }
 }

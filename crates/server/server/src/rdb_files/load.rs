@@ -14,6 +14,7 @@ use std::sync::atomic::Ordering;
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_base::clock;
+use aryavarth_base::heap::BulkJob;
 use aryavarth_diagnostics::known_files::{StoreOrigin, digest_cancellable};
 use aryavarth_os::process::usable_memory;
 use aryavarth_resp::{ErrorKind, cmd};
@@ -144,6 +145,7 @@ pub(super) fn check_readable(config: &Config, files: &[PathBuf]) -> Result<(), L
             .with_memory_limit(input_memory_limit())
             .with_chunked_reading(spool_file_factory(config.dir.clone()));
         loop {
+            let _step = BulkJob::Load.begin_step();
             match reader.read_item() {
                 Ok(Some(_)) => {}
                 Ok(None) => break,
@@ -266,6 +268,7 @@ impl Loader<'_> {
             .with_chunked_reading(spool_file_factory(self.directory.clone()));
         let mut offset = reader.offset();
         loop {
+            let _step = BulkJob::Load.begin_step();
             let before = reader.offset();
             let read = reader.read_item();
             // Only update the offset if the reader has consumed input. An item that was already
@@ -336,6 +339,7 @@ impl Loader<'_> {
         let mut commands =
             AofCommandReader::new(file, from).with_memory_limit(input_memory_limit());
         loop {
+            let _step = BulkJob::Load.begin_step();
             let offset = commands.offset();
             let mut kept_indexes = None;
             let added = self.applier.add_encoded_commands(offset, |batch| {

@@ -17,6 +17,7 @@ use std::sync::atomic::Ordering;
 
 use aryavarth::DiskFullness;
 use aryavarth_base::clock;
+use aryavarth_base::heap::BulkJob;
 use aryavarth_diagnostics::rdb_header::ServerFamily;
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
@@ -175,7 +176,7 @@ fn replace_file(server: &Server, at_shutdown: ShutdownBehavior) -> CommandResult
     };
     let replace = || {
         let unlogged = server.checkpoints.unlogged_changes();
-        let (dump, ()) = Dump::begin(server, server.data.queue_ids(), || ())?;
+        let (dump, ()) = Dump::begin(server, BulkJob::Save, server.data.queue_ids(), || ())?;
         let sequence = dump.sequence;
         let file = NewFile::of(&config, dump, &proceed)?;
         let keys;

@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use aryavarth::Sequence;
 use aryavarth_base::clock;
+use aryavarth_base::heap::BulkJob;
 use aryavarth_diagnostics::rdb_header::RdbOriginHeader;
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
@@ -306,7 +307,8 @@ fn renew_append_only(
         Some(file) => own_files::copy(&file, renewal.base_file_path())
             .or_else(|error| fs::hard_link(&file, renewal.base_file_path()).or(Err(error)))?,
         None => {
-            let (dump, ()) = Dump::begin(server, server.data.queue_ids(), || ())?;
+            let (dump, ()) =
+                Dump::begin(server, BulkJob::AofRewrite, server.data.queue_ids(), || ())?;
             write_file(config, dump, renewal.base_file_path(), || Ok(()))?;
         }
     }

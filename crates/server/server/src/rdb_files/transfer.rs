@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{SyncSender, sync_channel};
 
 use aryavarth_base::clock;
+use aryavarth_base::heap::BulkJob;
 use aryavarth_connections::clients::Client;
 use aryavarth_connections::net::{ChunkReceiver, WorkerMessage};
 use aryavarth_diagnostics::known_files::KnownFiles;
@@ -69,7 +70,7 @@ fn write_rdb(
     to: &mut ClientChunkWriter<'_>,
     content: RdbContent,
 ) -> io::Result<u64> {
-    let (mut dump, ()) = Dump::begin(server, server.data.queue_ids(), || ())?;
+    let (mut dump, ()) = Dump::begin(server, BulkJob::Export, server.data.queue_ids(), || ())?;
     if content == RdbContent::Functions {
         dump.databases.clear();
     }

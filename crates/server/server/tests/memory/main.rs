@@ -13,5 +13,6 @@ mod commands;
 #[path = "../support/embedded.rs"]
 mod embedded;
 mod host;
+mod jobs;
 mod limits;
 mod unauthenticated;

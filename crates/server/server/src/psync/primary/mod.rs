@@ -34,6 +34,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth::Term;
+use aryavarth_base::heap::BulkJob;
 use aryavarth_connections::clients::Client;
 use aryavarth_connections::net::ChunkReceiver;
 use aryavarth_connections::session::ReplconfOptions;
@@ -163,7 +164,7 @@ fn led_term(replicated: Option<&ReplicatedServerState>) -> Option<Term> {
 
 /// Takes a snapshot and returns it with its position in the replication feed.
 fn begin(server: &Server, client: &Client) -> io::Result<(Dump, ReplicationPosition)> {
-    let (dump, position) = Dump::begin(server, server.data.queue_ids(), || {
+    let (dump, position) = Dump::begin(server, BulkJob::SyncSend, server.data.queue_ids(), || {
         let position = server
             .primary
             .feed

@@ -18,6 +18,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use aryavarth_base::clock;
+use aryavarth_base::heap::BulkJob;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_settings::ReplicaFormat;
 use aryavarth_write_path::EncodedCommands;
@@ -181,7 +182,7 @@ fn run(server: &Server) {
 fn rewrite(server: &Server) -> io::Result<()> {
     let config = server.config.snapshot();
     let (renewal, _) = AppendOnlyFiles::from_config(&config).begin_rewrite()?;
-    let (dump, ()) = Dump::begin(server, server.data.queue_ids(), || ())?;
+    let (dump, ()) = Dump::begin(server, BulkJob::AofRewrite, server.data.queue_ids(), || ())?;
     write_file(&config, dump, renewal.base_file_path(), || check_running(&server.data))?;
     renewal.finish().map(drop)
 }
@@ -194,7 +195,7 @@ fn rewrite_with_feed(server: &Server) -> io::Result<(IncrementalAof, u64)> {
     files.mark_outdated()?;
     check_format(server)?;
     let (renewal, later) = files.begin_rewrite()?;
-    let (dump, ()) = Dump::begin(server, server.data.queue_ids(), || {
+    let (dump, ()) = Dump::begin(server, BulkJob::AofRewrite, server.data.queue_ids(), || {
         server.primary.feed.start_capture(server.replica.offset_tracker.position());
         server.notifier.refresh_write_observer();
     })?;

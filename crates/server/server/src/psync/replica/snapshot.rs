@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 
 use aryavarth::limits::{MAX_KEY_LENGTH, MAX_VALUE_LENGTH};
 use aryavarth_base::containment::contain_panic;
+use aryavarth_base::heap::BulkJob;
 use aryavarth_client::RdbLength;
 use aryavarth_connections::session::staging::StagedDataset;
 use aryavarth_keyspace::error::CommandError;
@@ -55,6 +56,7 @@ pub(super) fn stage_snapshot(
     let gauge = SpaceEstimator::begin(&server.data);
     let panicked =
         |_| ReplicationFailure::Differs("its snapshot met a bug; see the log".to_owned());
+    let mut step = BulkJob::SyncReceive.begin_step();
     while let Some(item) =
         contain_panic("RDB stream", || snapshot.read_item()).map_err(panicked)??
     {
@@ -87,6 +89,7 @@ pub(super) fn stage_snapshot(
                 &[RejectedCommand::unsupported(offset, error)],
             )?,
         }
+        step.advance();
         if loader.is_full() {
             match check_apply_result(
                 &server.config,

@@ -1,13 +1,14 @@
 //! The `INFO` sections about the process: server details, clients, memory and CPU time.
 
 use aryavarth_base::clock;
+use aryavarth_base::heap::BulkJob;
 use aryavarth_os::{process, service_manager, system};
 use aryavarth_write_path::metrics;
 
 use super::{Page, human};
 use crate::command::cluster::link_count;
 use crate::memory_budget;
-use crate::memory_report::MemoryReport;
+use crate::memory_report::{MemoryReport, job_budget};
 use crate::scripting::budget::CatalogBudget;
 use crate::server::Server;
 use crate::version::{REDIS_VERSION, VERSION};
@@ -142,6 +143,11 @@ pub(super) fn write_memory_section(page: &mut Page, server: &Server) {
     page.line("aryavarth_memory_budget_bytes", memory_budget::reported_cache_budget(&store));
     page.line("aryavarth_cache_bytes", store.cache_bytes);
     page.line("aryavarth_cache_records", store.cached_records);
+    let budget = job_budget(server);
+    for job in BulkJob::ALL {
+        let name = format!("aryavarth_job_{}", job.name());
+        page.line(&name, format_args!("peak_bytes={},budget_bytes={budget}", job.peak_bytes()));
+    }
 }
 
 fn percent(part: u64, whole: u64) -> String {

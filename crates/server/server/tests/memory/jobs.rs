@@ -1,0 +1,68 @@
+//! Tests that jobs which copy all data report their memory, and need little of it.
+
+use aryavarth_testkit::{Connection, Reply, TestServer, encode_request, eventually};
+
+use super::allocator;
+use crate::embedded::InProcessServer;
+
+fn call(client: &mut Connection, line: &str) -> Reply {
+    client.call(&line.split(' ').map(str::as_bytes).collect::<Vec<_>>())
+}
+
+#[test]
+fn a_stream_with_many_pending_entries_is_replicated_in_little_memory() {
+    let _process = allocator::acquire_test_lock();
+    let setup = || TestServer::new().with_free_tcp_port().set("durability", "os");
+    let primary = InProcessServer::start(setup());
+    let mut source = primary.client();
+    call(&mut source, "XADD s 1 f v");
+    call(&mut source, "XCFGSET s IDMP-DURATION 86400");
+    for number in 2..=2000 {
+        call(&mut source, &format!("XADD s {number} f v"));
+    }
+    call(&mut source, "XADD s IDMP producer message * f v");
+    for group in 0..50 {
+        call(&mut source, &format!("XGROUP CREATE s {group} 0"));
+        call(&mut source, &format!("XREADGROUP GROUP {group} bob COUNT 1500 STREAMS s >"));
+        call(&mut source, &format!("XREADGROUP GROUP {group} ann STREAMS s >"));
+    }
+    call(&mut source, "XNACK s 7 FAIL IDS 2 1900 3");
+
+    let address = format!("127.0.0.1 {}", primary.port());
+    let replica = InProcessServer::start(setup().set("replicaof", address));
+    eventually("the replica has loaded the snapshot", || {
+        replica.client().info_field("master_link_status") == "up"
+    });
+    let mut copy = replica.client();
+    for line in ["XINFO GROUPS s", "XPENDING s 7", "DUMP s"] {
+        assert!(call(&mut source, line) == call(&mut copy, line), "{line}");
+    }
+    for job in ["sync_send", "sync_receive"] {
+        let report = source.info_field(&format!("aryavarth_job_{job}"));
+        let peak: u64 = report.split(['=', ',']).nth(1).unwrap().parse().unwrap();
+        assert!((1..10 << 20).contains(&peak), "{job}: {report}");
+    }
+}
+
+#[test]
+fn only_a_fragment_can_be_merged_into_a_stream() {
+    let _process = allocator::acquire_test_lock();
+    let server = InProcessServer::start(TestServer::new());
+    let mut client = server.client();
+    for line in ["XGROUP CREATE fragment g 0 MKSTREAM", "XADD s 1 f v", "SET text v"] {
+        call(&mut client, line);
+    }
+    for (from, to, is_refused) in [
+        ("s", "fragment", true),
+        ("text", "s", true),
+        ("fragment", "text", true),
+        ("fragment", "missing", true),
+        ("fragment", "s", false),
+    ] {
+        let Reply::Bulk(payload) = call(&mut client, &format!("DUMP {from}")) else { panic!() };
+        let words: [&[u8]; 5] = [b"RESTORE", to.as_bytes(), b"0", &payload, b"MERGEGROUPS"];
+        client.send_bytes(&encode_request(&words)).unwrap();
+        assert_eq!(client.read_reply().unwrap().has_error(), is_refused, "{from} into {to}");
+    }
+    assert_eq!(call(&mut client, "XGROUP DESTROY s g"), Reply::Integer(1));
+}
