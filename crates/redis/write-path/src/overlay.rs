@@ -84,7 +84,7 @@ impl Overlay {
             return (first..batch.len()).rfind(|number| is_on(batch, *number, keyspace, key));
         }
         self.index(batch);
-        let slot = self.slot(batch, keyspace, key);
+        let slot = self.slot(batch, keyspace, key, hash_key(keyspace, key));
         let found = (self.slots[slot] as usize).checked_sub(1).filter(|number| *number >= first);
         if found.is_none() {
             self.indexed += 1;
