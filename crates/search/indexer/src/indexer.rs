@@ -171,14 +171,11 @@ impl Indexer {
     /// Returns the time until which a write to `keys` in database 0 should be delayed, if an index
     /// that covers them is still catching up.
     pub fn throttle_deadline(&self, keys: &[&[u8]], now: Duration) -> Option<Duration> {
-        let indexes = self.indexes.read();
-        let mut behind =
-            indexes.values().filter(|it| now < it.usage.throttle_deadline()).peekable();
-        if behind.peek().is_none() {
+        if now >= Duration::from_millis(self.totals.slows_until.load(Ordering::Relaxed)) {
             self.totals.may_slow_writers.store(false, Ordering::Relaxed);
+            return None;
         }
-        let covering = behind.filter(|index| keys.iter().any(|key| index.schema.covers_key(key)));
-        covering.map(|index| index.usage.throttle_deadline()).max()
+        keys.iter().find_map(|key| self.changes.throttle_deadline(key, now))
     }
 
     pub(crate) fn all_indexes(&self) -> Vec<(u128, Arc<LiveIndex>)> {
@@ -224,7 +221,7 @@ impl Indexer {
         let is_unused = indexes.get(&id).is_some_and(|index| Arc::strong_count(index) == 1);
         let removed = is_unused.then(|| indexes.remove(&id));
         let is_empty = indexes.is_empty();
-        // Release the lock before dropping the index. Freeing an index is slow, and writers are
+        // Release the lock before dropping the index. Freeing an index is slow, and searches are
         // blocked for as long as the lock is held.
         drop(indexes);
         drop(removed);

@@ -9,7 +9,7 @@ use std::time::Duration;
 use aryavarth_search_index::Index;
 use parking_lot::Mutex;
 
-use crate::changes::PendingMemory;
+use crate::changes::{PendingMemory, ThrottleDeadline};
 use crate::key_memory::KeyMemoryMeter;
 
 /// Number of pending keys above which an index throttles writes to the keys that it covers.
@@ -35,6 +35,9 @@ pub(crate) struct TotalIndexUsage {
     indexes: AtomicUsize,
     /// Whether any index may be applying backpressure. Every write checks this flag.
     pub may_slow_writers: AtomicBool,
+    /// The latest time at which any index's backpressure ends, in milliseconds on the monotonic
+    /// clock.
+    pub slows_until: AtomicU64,
 }
 
 /// The memory usage and backpressure state of one search index.
@@ -43,8 +46,7 @@ pub(crate) struct IndexResourceUsage {
     memory: AtomicUsize,
     buffer: AtomicUsize,
     files: AtomicUsize,
-    /// The time at which backpressure ends, in milliseconds on the monotonic clock.
-    slows_until: AtomicU64,
+    slows_until: ThrottleDeadline,
     /// A moving average of the time taken to index one key, in nanoseconds.
     nanos_per_key: AtomicU64,
 }
@@ -57,7 +59,7 @@ impl IndexResourceUsage {
             memory: 0.into(),
             buffer: 0.into(),
             files: 0.into(),
-            slows_until: 0.into(),
+            slows_until: Arc::default(),
             nanos_per_key: 0.into(),
         }
     }
@@ -131,13 +133,14 @@ impl IndexResourceUsage {
             // being indexed.
             let until = now + excess.clamp(SHORTEST_SPAN, LONGEST_SPAN);
             self.slows_until.store(until.as_millis() as u64, Relaxed);
+            self.totals.slows_until.fetch_max(until.as_millis() as u64, Relaxed);
             self.totals.may_slow_writers.store(true, Relaxed);
         }
     }
 
-    /// Returns the monotonic time until which writers are throttled.
-    pub fn throttle_deadline(&self) -> Duration {
-        Duration::from_millis(self.slows_until.load(Relaxed))
+    /// Returns a shared handle to the time until which writers are throttled.
+    pub fn throttle_deadline(&self) -> ThrottleDeadline {
+        Arc::clone(&self.slows_until)
     }
 }
 
@@ -158,7 +161,7 @@ mod tests {
         let usage = IndexResourceUsage::new(&Arc::default());
         times.iter().for_each(|time| usage.record_key_indexing_time(Duration::from_micros(*time)));
         usage.record_backlog(backlog, Duration::ZERO);
-        usage.throttle_deadline()
+        Duration::from_millis(usage.throttle_deadline().load(Relaxed))
     }
 
     #[test]

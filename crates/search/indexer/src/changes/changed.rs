@@ -37,10 +37,6 @@ impl ChangedItem {
             PARTS.into_iter().any(|part| ElementRef { key, value: &[] }.belongs_to_part(part));
         CollectionId::from_element_key(key).filter(|_| is_of_document).map(ChangedItem::Collection)
     }
-
-    pub(super) fn memory_usage(&self) -> usize {
-        OVERHEAD + if let ChangedItem::Key(_, key) = self { OVERHEAD + key.len() } else { 0 }
-    }
 }
 
 pub(crate) fn schema_covers_key(schema: &Schema, key: &[u8]) -> bool {

@@ -9,15 +9,20 @@
 //!  other key, or an element ─▶ shared queue ─┘
 //! ```
 //!
-//! As a result, the cost of a write does not grow with the number of indexes.
+//! As a result, the cost of a write does not grow with the number of indexes or prefixes. This
+//! also holds when the queue is full: the writer then records only that it has dropped a change,
+//! and the delivery of that record causes the affected indexes to be rebuilt.
 
 mod changed;
 mod pending;
 mod routes;
 mod scan;
+#[cfg(test)]
+mod tests;
 mod undelivered;
 
 use std::fmt;
+use std::time::Duration;
 
 use aryavarth::{KeyspaceNumber, Watcher};
 use aryavarth_keyspace::Data;
@@ -26,10 +31,10 @@ use aryavarth_types::elements::{CollectionPart, decode_owner};
 use parking_lot::{Mutex, RwLock};
 
 pub(crate) use self::changed::{ChangedItem, Key, schema_covers_key};
-pub(crate) use self::pending::{IndexInbox, PendingKeys, PendingMemory};
+pub(crate) use self::pending::{IndexInbox, PendingKeys, PendingMemory, ThrottleDeadline};
 use self::routes::PrefixRoutes;
 pub(crate) use self::scan::{KEYS_PER_STEP, ScanProgress, scan_next_batch};
-use self::undelivered::UndeliveredChanges;
+use self::undelivered::{QueuedChange, UndeliveredChanges};
 use crate::error::Result;
 
 /// Maximum number of indexes that a writer notifies directly about a changed key. If more indexes
@@ -58,12 +63,15 @@ impl Watcher for ChangeRouter {
                 && routes.inboxes_for_key(write.1).nth(MAX_DIRECT_DELIVERIES).is_none()
             {
                 routes.route_change(write);
-            } else if ChangedItem::from_write(write)
-                .is_some_and(|it| !self.undelivered.lock().add(it))
-            {
-                match write.0 == ELEMENTS.number {
-                    true => routes.invalidate_all(),
-                    false => routes.route_change(write),
+            } else if let Some(item) = ChangedItem::from_write(write) {
+                let mut queue = self.undelivered.lock();
+                if !queue.add(QueuedChange::Item(item)) {
+                    queue.add(match write.0 == ELEMENTS.number {
+                        true => QueuedChange::DroppedCollection,
+                        false => {
+                            QueuedChange::DroppedKey(write.0, routes.longest_prefix(write.1).into())
+                        }
+                    });
                 }
             }
         }
@@ -87,6 +95,12 @@ impl ChangeRouter {
         inbox.prefixes().for_each(|prefix| self.routes.write().remove(prefix, inbox));
     }
 
+    /// Returns the throttling deadline of an index that covers `key` and is lagging at time `now`.
+    pub fn throttle_deadline(&self, key: &[u8], now: Duration) -> Option<Duration> {
+        let routes = self.routes.read();
+        routes.inboxes_for_key(key).map(IndexInbox::throttle_deadline).find(|until| now < *until)
+    }
+
     /// Delivers queued changes to the indexes. On return, every change that the store reported
     /// before the call is either pending or already indexed.
     pub fn deliver_changes(&self, data: &Data) -> Result<()> {
@@ -98,10 +112,14 @@ impl ChangeRouter {
             let snapshot = data.snapshot()?;
             for changed in batch {
                 match &changed {
-                    ChangedItem::Key(keyspace, key) => {
+                    QueuedChange::DroppedCollection => self.routes.read().invalidate_all(),
+                    QueuedChange::DroppedKey(keyspace, prefix) => {
+                        self.routes.read().invalidate_prefix(*keyspace, prefix)
+                    }
+                    QueuedChange::Item(ChangedItem::Key(keyspace, key)) => {
                         self.routes.read().route_change((*keyspace, key))
                     }
-                    ChangedItem::Collection(id) => {
+                    QueuedChange::Item(ChangedItem::Collection(id)) => {
                         let owner = snapshot.get(
                             data.databases().elements_keyspace(),
                             id.element_key(CollectionPart::Owner, &[]),

@@ -5,8 +5,9 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, AtomicUsize};
+use std::time::Duration;
 
 use aryavarth::KeyspaceNumber;
 use aryavarth_query::{DocumentType, Schema};
@@ -28,6 +29,9 @@ const GUARANTEED: usize = 64 << 10;
 /// A shared counter of the memory used by the pending keys of all indexes, in bytes.
 pub(crate) type PendingMemory = Arc<AtomicUsize>;
 
+/// The time until which an index throttles writers, in milliseconds on the monotonic clock.
+pub(crate) type ThrottleDeadline = Arc<AtomicU64>;
+
 /// A shared handle to the set of changed keys that one search index still has to process. Handles
 /// are compared by identity.
 #[derive(Clone)]
@@ -37,14 +41,20 @@ struct Unread {
     schema: Arc<Schema>,
     pending: Mutex<PendingKeys>,
     scan: Mutex<ScanProgress>,
+    throttle: ThrottleDeadline,
 }
 
 impl IndexInbox {
-    pub fn new(schema: Arc<Schema>, pending: PendingKeys) -> IndexInbox {
+    pub fn new(
+        schema: Arc<Schema>,
+        pending: PendingKeys,
+        throttle: ThrottleDeadline,
+    ) -> IndexInbox {
         IndexInbox(Arc::new(Unread {
             schema,
             pending: Mutex::new(pending),
             scan: Mutex::default(),
+            throttle,
         }))
     }
 
@@ -52,8 +62,18 @@ impl IndexInbox {
         self.0.schema.source
     }
 
+    /// Returns the index's prefixes, without those that a shorter one makes redundant. A key
+    /// therefore matches at most one of them.
     pub fn prefixes(&self) -> impl Iterator<Item = &[u8]> {
-        self.0.schema.prefixes.iter().map(Vec::as_slice)
+        let mut prefixes: Vec<&[u8]> = self.0.schema.prefixes.iter().map(Vec::as_slice).collect();
+        prefixes.sort_unstable();
+        prefixes.dedup_by(|later, kept| later.starts_with(kept));
+        prefixes.into_iter()
+    }
+
+    /// Returns the monotonic time until which writes to the index's keys are throttled.
+    pub fn throttle_deadline(&self) -> Duration {
+        Duration::from_millis(self.0.throttle.load(Relaxed))
     }
 
     /// Locks the pending keys. Hold the lock only briefly, because it blocks writers.

@@ -5,17 +5,52 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use super::{ChangedItem, KEYS_PER_STEP};
+use aryavarth::KeyspaceNumber;
 
-/// Maximum memory for undelivered changes, in bytes. Changes to plain keys are subject to the lower
-/// limit `MAX_WITH_KEYS`, because a writer can deliver those directly instead of queueing them.
-const MAX_BYTES: usize = 32 << 20;
-const MAX_WITH_KEYS: usize = 1 << 20;
+use super::changed::OVERHEAD;
+use super::{ChangedItem, KEYS_PER_STEP, Key};
+
+/// Maximum memory for undelivered changes, in bytes.
+const MAX_BYTES: usize = 64 << 20;
+/// Memory usage in bytes above which no more keys are queued. The remainder is reserved for
+/// collections, because dropping a change to a collection forces all indexes to be rebuilt.
+pub(super) const MAX_WITH_KEYS: usize = 32 << 20;
+
+/// An entry in the queue of undelivered changes.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum QueuedChange {
+    /// The full queue has dropped a change to a collection, which any index may cover.
+    DroppedCollection,
+    /// The full queue has dropped a key, which the same indexes cover as this prefix.
+    DroppedKey(KeyspaceNumber, Key),
+    Item(ChangedItem),
+}
+
+impl QueuedChange {
+    fn memory_usage(&self) -> usize {
+        match self {
+            Self::DroppedKey(_, key) | Self::Item(ChangedItem::Key(_, key)) => {
+                2 * OVERHEAD + key.len()
+            }
+            Self::DroppedCollection | Self::Item(ChangedItem::Collection(_)) => OVERHEAD,
+        }
+    }
+
+    /// Returns the queue size in bytes above which this entry is rejected. Records of dropped
+    /// changes are always accepted, because the index definitions bound their number and size.
+    fn queue_limit(&self) -> usize {
+        match self {
+            Self::Item(ChangedItem::Key(..)) => MAX_WITH_KEYS,
+            Self::Item(ChangedItem::Collection(_)) => MAX_BYTES,
+            Self::DroppedCollection | Self::DroppedKey(..) => usize::MAX,
+        }
+    }
+}
 
 #[derive(Default)]
 pub(super) struct UndeliveredChanges {
     /// The queued changes, each with the logical `clock` values of its first and last write.
-    changes: BTreeMap<ChangedItem, [u64; 2]>,
+    changes: BTreeMap<QueuedChange, [u64; 2]>,
     clock: u64,
     bytes: usize,
 }
@@ -23,17 +58,16 @@ pub(super) struct UndeliveredChanges {
 /// A cursor over all changes that were queued when a delivery pass began.
 pub(super) struct DeliveryPass {
     start: u64,
-    next: Bound<ChangedItem>,
+    next: Bound<QueuedChange>,
 }
 
 impl UndeliveredChanges {
     /// Queues a change. Returns false if the queue is full.
-    pub fn add(&mut self, changed: ChangedItem) -> bool {
+    pub fn add(&mut self, changed: QueuedChange) -> bool {
         self.clock += 1;
-        let most = if matches!(changed, ChangedItem::Key(..)) { MAX_WITH_KEYS } else { MAX_BYTES };
         match self.changes.get_mut(&changed) {
             Some([_, last]) => *last = self.clock,
-            None if self.bytes > most => return false,
+            None if self.bytes > changed.queue_limit() => return false,
             None => {
                 self.bytes += changed.memory_usage();
                 self.changes.insert(changed, [self.clock; 2]);
@@ -46,14 +80,14 @@ impl UndeliveredChanges {
         DeliveryPass { start: self.clock, next: Bound::Unbounded }
     }
 
-    pub fn next_batch(&self, pass: &mut DeliveryPass) -> Option<Vec<ChangedItem>> {
+    pub fn next_batch(&self, pass: &mut DeliveryPass) -> Option<Vec<QueuedChange>> {
         let batch = self.changes.range((pass.next.as_ref(), Bound::Unbounded)).take(KEYS_PER_STEP);
         pass.next = Bound::Excluded(batch.clone().last()?.0.clone());
         Some(batch.filter(|(_, [first, _])| *first <= pass.start).map(|it| it.0.clone()).collect())
     }
 
     /// Removes a delivered change, unless it was written again during the pass.
-    pub fn remove(&mut self, changed: &ChangedItem, pass: &DeliveryPass) {
+    pub fn remove(&mut self, changed: &QueuedChange, pass: &DeliveryPass) {
         if self.changes.get(changed).is_some_and(|[_, last]| *last <= pass.start) {
             self.changes.remove(changed);
             self.bytes -= changed.memory_usage();

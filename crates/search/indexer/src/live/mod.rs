@@ -142,7 +142,7 @@ impl LiveIndex {
         let index = Index::new(Arc::clone(&schema), &SavedGraphs::new());
         let mut pending = PendingKeys::new(KeyspaceNumber::DEFAULT, usage.pending_memory());
         pending.has_gap = true;
-        let inbox = IndexInbox::new(Arc::clone(&schema), pending);
+        let inbox = IndexInbox::new(Arc::clone(&schema), pending, usage.throttle_deadline());
         changes.subscribe(&inbox);
         LiveIndex {
             name,

@@ -8,7 +8,7 @@ use crate::error::{Result, SearchError, check_limit, invalid_request};
 use crate::text::{Language, STOP_WORDS, lower_case};
 use crate::words::{ArgumentReader, bad_arguments_error};
 
-/// Maximum number of key prefixes per index. Every written key is compared against all of them.
+/// Maximum number of key prefixes per index.
 const MAX_PREFIXES: usize = 128;
 
 impl Schema {
