@@ -140,7 +140,7 @@ impl RunningSearch<'_> {
     }
 
     /// Returns the keys of all searchable documents. Falls back on scanning the store if the index
-    /// has failed or does not fit in memory.
+    /// has failed or is too large.
     pub fn document_keys(
         &self,
         indexer: &Indexer,
@@ -150,10 +150,12 @@ impl RunningSearch<'_> {
         let live = self.live(indexer, definition)?;
         match self.search(&live, |index, host| index.keys(part, host)) {
             Ok(keys) => Ok(keys),
-            Err(IndexerError::TooLarge { .. } | IndexerError::Failed) => {
-                scan_keys(&live, part, self, &self.post_processing_host())
-                    .map_err(|it| self.explain(it))
-            }
+            Err(
+                IndexerError::TooLarge { .. }
+                | IndexerError::FilesTooLarge { .. }
+                | IndexerError::Failed,
+            ) => scan_keys(&live, part, self, &self.post_processing_host())
+                .map_err(|it| self.explain(it)),
             Err(error) => Err(self.explain(error)),
         }
     }
@@ -212,7 +214,7 @@ pub fn command_error(error: impl Into<IndexerError>) -> CommandError {
     match error.into() {
         IndexerError::Store(error) => error.into(),
         IndexerError::Panicked(_) | IndexerError::Search(SearchError::Panicked) => Panicked.into(),
-        error @ IndexerError::TooLarge { .. } => {
+        error @ (IndexerError::TooLarge { .. } | IndexerError::FilesTooLarge { .. }) => {
             CommandError::SearchMemory(error.to_string().into())
         }
         IndexerError::Search(error @ SearchError::Timeout) => {

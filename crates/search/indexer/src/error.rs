@@ -16,6 +16,11 @@ pub enum IndexerError {
         "OOM The indexes need more than {limit} bytes: raise search-max-memory, or drop an index"
     )]
     TooLarge { limit: usize },
+    #[error(
+        "OOM The index files need more than {limit} bytes, which is out of proportion to the data: \
+         index fewer fields, or drop an index"
+    )]
+    FilesTooLarge { limit: usize },
     /// An update of the index panicked, so the index must be rebuilt.
     #[error(transparent)]
     Panicked(#[from] Panicked),

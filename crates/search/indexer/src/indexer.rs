@@ -15,7 +15,7 @@ use crate::changes::ChangeRouter;
 use crate::checkpoint::CheckpointStore;
 use crate::cursors::Cursors;
 use crate::error::Result;
-use crate::live::{IndexCheckpoint, LiveIndex};
+use crate::live::{IndexCheckpoint, LiveIndex, file_limit};
 use crate::storage::Storage;
 use crate::usage::{IndexResourceUsage, TotalIndexUsage};
 
@@ -159,6 +159,16 @@ impl Indexer {
     /// Returns the memory used by all indexes, in bytes.
     pub fn memory_usage(&self) -> usize {
         self.totals.memory.load(Ordering::Relaxed)
+    }
+
+    /// Returns the size of the segment files of all indexes, in bytes.
+    pub fn file_bytes(&self) -> usize {
+        self.totals.files.load(Ordering::Relaxed)
+    }
+
+    /// Returns the budget for [`file_bytes`](Indexer::file_bytes), which grows with the data.
+    pub fn file_limit(&self) -> usize {
+        file_limit(&self.store.stats())
     }
 
     /// Returns whether any index may currently be applying

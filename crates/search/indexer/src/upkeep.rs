@@ -9,7 +9,7 @@ use aryavarth_keyspace::Data;
 
 use crate::IndexDefinition;
 use crate::indexer::Indexer;
-use crate::live::LiveIndex;
+use crate::live::{LiveIndex, exceeded_file_limit};
 use crate::storage::Storage;
 use crate::supervisor::IndexingContext;
 
@@ -99,6 +99,7 @@ impl IndexMaintenance {
             if age > DROPPED_INDEX_RETENTION
                 || number >= MAX_KEPT
                 || indexer.memory_usage() > memory_limit / 2
+                || indexer.file_bytes() > indexer.file_limit() / 2
             {
                 indexer.remove(id);
             }
@@ -142,6 +143,7 @@ impl IndexMaintenance {
         // A delivery error is ignored here, because searches and checkpoints report it.
         let _ = indexer.change_router().deliver_changes(supervisor.data());
         if now - self.last_checkpoint > CHECKPOINT_INTERVAL {
+            enforce_file_limit(indexer, supervisor);
             self.checkpoint(indexer, supervisor.data());
         }
         let mut has_worked = false;
@@ -189,6 +191,17 @@ impl IndexMaintenance {
         for (id, index) in indexer.all_indexes() {
             self.notes.entry(id).or_default().save(indexer.storage(), &index);
         }
+    }
+}
+
+/// Empties the index with the largest files if the budget for index files is exceeded. A flush also
+/// checks the budget, but it spares small indexes, and it does not notice that the data has shrunk.
+fn enforce_file_limit(indexer: &Indexer, context: &dyn IndexingContext<'_>) {
+    if exceeded_file_limit(context.data(), indexer.file_bytes()).is_some()
+        && let Some((_, largest)) =
+            indexer.all_indexes().into_iter().max_by_key(|(_, index)| index.usage.file_bytes())
+    {
+        largest.try_enforce_file_limit(context);
     }
 }
 

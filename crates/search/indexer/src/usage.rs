@@ -28,6 +28,8 @@ pub(crate) struct TotalIndexUsage {
     pub memory: AtomicUsize,
     /// The memory used by the write buffers of all indexes, in bytes. It is included in `memory`.
     buffers: AtomicUsize,
+    /// The size of the segment files of all indexes, in bytes.
+    pub files: AtomicUsize,
     pending_bytes: PendingMemory,
     /// Held while indexing a key that needs a lot of memory, so that only one is processed at a
     /// time.
@@ -82,7 +84,7 @@ impl IndexResourceUsage {
         };
         set(&self.memory, &self.totals.memory, index.map_or(0, Index::memory_usage));
         set(&self.buffer, &self.totals.buffers, index.map_or(0, Index::buffer_memory));
-        self.files.store(index.map_or(0, Index::file_bytes), Relaxed);
+        set(&self.files, &self.totals.files, index.map_or(0, Index::file_bytes));
     }
 
     /// Returns `bytes` divided by the number of indexes.
@@ -98,6 +100,11 @@ impl IndexResourceUsage {
     /// Returns the memory used by all indexes, in bytes.
     pub fn total_memory(&self) -> usize {
         self.totals.memory.load(Relaxed)
+    }
+
+    /// Returns the size of the segment files of all indexes, in bytes.
+    pub fn total_file_bytes(&self) -> usize {
+        self.totals.files.load(Relaxed)
     }
 
     /// Starts measuring the memory used to index one key. `limit` is the memory limit for all

@@ -36,6 +36,9 @@ impl LiveIndex {
         if matches!(state.phase, Phase::TooLarge(exceeded) if exceeded == limit) {
             return Err(IndexerError::TooLarge { limit });
         }
+        if let Phase::FilesTooLarge(limit) = state.phase {
+            return Err(IndexerError::FilesTooLarge { limit });
+        }
         if matches!(state.phase, Phase::Failed) {
             return Err(IndexerError::Failed);
         }
@@ -91,7 +94,7 @@ impl LiveIndex {
             let graphs = match phase {
                 Phase::New(graphs) => graphs,
                 Phase::Loading | Phase::Following => state.index.save_graphs(),
-                Phase::TooLarge(_) | Phase::Failed => SavedGraphs::new(),
+                Phase::TooLarge(_) | Phase::FilesTooLarge(_) | Phase::Failed => SavedGraphs::new(),
             };
             Index::new(Arc::clone(&self.schema), &graphs)
         })?;

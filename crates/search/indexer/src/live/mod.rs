@@ -16,6 +16,7 @@
 //! it may never commit.
 
 mod advance;
+mod file_budget;
 mod recovery;
 mod saved;
 mod segments;
@@ -32,6 +33,7 @@ use aryavarth_resp::OwnedRequest;
 use aryavarth_search_index::{Index, SavedGraphs};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockUpgradableReadGuard, RwLockWriteGuard};
 
+pub(crate) use self::file_budget::{exceeded_file_limit, file_limit};
 use self::recovery::PanicRecovery;
 pub(crate) use self::saved::{CheckpointCaptureOutcome, IndexCheckpoint};
 use self::segments::ActivityTimestamps;
@@ -90,6 +92,8 @@ enum Phase {
     Following,
     /// The index was emptied because it exceeded the given memory limit.
     TooLarge(usize),
+    /// The index was emptied because the index files exceeded the given number of bytes.
+    FilesTooLarge(usize),
     /// The index was emptied because it panicked too often.
     Failed,
 }
@@ -118,7 +122,8 @@ pub struct SearchIndexStatus {
     pub pending: usize,
     /// The estimated time needed to index the pending keys.
     pub lag: Duration,
-    /// Whether the index was emptied for lack of memory and is not being rebuilt.
+    /// Whether the index was emptied for exceeding the memory or file budget, and is not being
+    /// rebuilt.
     pub is_too_large: bool,
     /// Whether the index was emptied after repeated panics and is not being rebuilt.
     pub has_failed: bool,
@@ -242,6 +247,9 @@ impl LiveIndex {
                     });
                 }
                 Ok(None) | Err(IndexerError::Store(Error::SnapshotEnded)) => {}
+                // The index may fit without its obsolete documents, so it is about to be rebuilt.
+                Err(IndexerError::FilesTooLarge { .. }) if matches!(state.phase, Phase::New(_)) => {
+                }
                 // The index is corrupt, and the next iteration starts rebuilding it.
                 Err(_) if state.index.corruption_error().is_some() => supervisor.check()?,
                 Err(IndexerError::Panicked(_)) => self.discard(&mut state),
@@ -276,7 +284,7 @@ impl LiveIndex {
         let now = || context.data().now().0;
         let is_behind = match state.phase {
             Phase::TooLarge(limit) => limit != context.memory_limit(),
-            Phase::Failed => false,
+            Phase::FilesTooLarge(_) | Phase::Failed => false,
             Phase::New(_) | Phase::Loading => true,
             Phase::Following => {
                 self.is_behind(&state.index, context.keyspace(), now(), context.memory_limit())
@@ -336,7 +344,7 @@ impl LiveIndex {
             return;
         }
         let state = self.state.upgradable_read();
-        if matches!(state.phase, Phase::TooLarge(_) | Phase::Failed) {
+        if matches!(state.phase, Phase::TooLarge(_) | Phase::FilesTooLarge(_) | Phase::Failed) {
             RwLockUpgradableReadGuard::upgrade(state).phase = Phase::New(SavedGraphs::new());
         }
     }

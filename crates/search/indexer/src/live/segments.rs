@@ -97,6 +97,7 @@ impl LiveIndex {
             if freed > RELEASE_MEMORY_THRESHOLD && state.activity.is_idle() {
                 return_free_memory();
             }
+            self.enforce_file_limit(state, supervisor)?;
         }
         self.count_memory(state, supervisor.memory_limit())
     }

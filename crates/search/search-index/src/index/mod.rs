@@ -209,6 +209,11 @@ impl Index {
         self.segments().iter().filter(|it| it.name().is_some()).map(|it| it.file_bytes()).sum()
     }
 
+    /// Returns whether the index still stores documents that have been replaced or removed.
+    pub fn has_obsolete_documents(&self) -> bool {
+        self.current.len() < u64::from(self.layers.buffer().document_range().end)
+    }
+
     /// Returns the number of searchable documents.
     pub fn document_count(&self) -> u64 {
         self.indexed.len()

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use aryavarth_testkit::{Connection, Reply, TestServer, eventually};
 
-use super::search::{first_index_stat, run, run_command, run_pipeline};
+use super::search::{assert_error, first_index_stat, run, run_command, run_pipeline};
 
 const DOCUMENTS: i64 = 1500;
 const BUILDING: &str = "building search index";
@@ -157,4 +157,26 @@ fn many_indexes_get_their_keys_from_one_scan_and_from_writes() {
     let changed = [1, 123, 1234, 2];
     run_pipeline(client, changed.iter().map(|key| format!("HSET {key} t new")));
     check(client, "new", &changed);
+}
+
+#[test]
+fn index_files_stay_in_proportion_to_the_data() {
+    let server =
+        TestServer::new().set("search-max-memory", "256mb").set("search-timeout", 0).start();
+    let client = &mut server.client();
+    let fields =
+        String::from_iter((0..100).map(|it| format!(" t AS t{it} TAG SORTABLE UNF NOINDEX")));
+    run(client, &format!("FT.CREATE bloated SCHEMA{fields}"));
+    run(client, "FT.CREATE i SCHEMA n TAG");
+    // Each key of 50 kB adds 5 MB of sort keys.
+    run_pipeline(client, (0..12).map(|key| format!("HSET {key} n 1 t {}", "x".repeat(50_000))));
+    assert_error(&run_command(client, "FT.SEARCH bloated * LIMIT 0 0"), "OOM The index files");
+    assert_eq!(first_index_stat(client, "too_large"), 1);
+    assert_eq!(count(client, "*"), 12);
+    eventually("the files stay", || {
+        let sizes = files(&server).into_iter().filter_map(|it| Some(it.metadata().ok()?.len()));
+        sizes.sum::<u64>() < 100_000
+    });
+    run(client, "FT.DROPINDEX bloated DD");
+    assert_eq!(count(client, "*"), 0);
 }

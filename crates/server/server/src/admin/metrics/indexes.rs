@@ -17,7 +17,9 @@ const GAUGES: [Gauge; 6] = [
     ("aryavarth_search_index_pending", "Changed keys that it has yet to read", |it| it.pending),
     ("aryavarth_search_index_bytes", "Memory of the index", |it| it.memory),
     ("aryavarth_search_index_file_bytes", "Length of its files", |it| it.files),
-    ("aryavarth_search_index_too_large", "1 while it lacks memory", |it| it.is_too_large.into()),
+    ("aryavarth_search_index_too_large", "1 while it exceeds the memory or file budget", |it| {
+        it.is_too_large.into()
+    }),
     ("aryavarth_search_index_failed", "1 after repeated panics", |it| it.has_failed.into()),
 ];
 

@@ -153,6 +153,8 @@ fn search(page: &mut Page, server: &Server) {
     page.heading("Search");
     page.line("search_number_of_indexes", indexes.len());
     page.line("search_used_memory_indexes", server.search.memory_usage());
+    page.line("search_file_bytes", server.search.file_bytes());
+    page.line("search_max_file_bytes", server.search.file_limit());
     let is_enabled = server.data.config().snapshot().search_indexing == Switch::Yes;
     page.line("search_indexing_enabled", u8::from(is_enabled));
     page.line("search_cursors", server.search.cursors.count());
