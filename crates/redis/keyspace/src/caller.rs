@@ -9,6 +9,7 @@ use aryavarth_write_path::ClientId;
 
 use crate::Data;
 use crate::fieldsets::Fieldsets;
+use crate::read_allowance::ReadAllowance;
 use crate::scope::{KeyScope, ReadPreference};
 
 /// The session state that is available to data type commands.
@@ -31,6 +32,8 @@ pub struct ClientFlags {
     pub no_touch: AtomicBool,
     /// Whether the connection has been closed or is marked for closing.
     pub killed: AtomicBool,
+    /// The time limit for reads while the client's request locks all keys.
+    pub read_allowance: ReadAllowance,
     /// Whether the client has declared that it supports Redis Cluster.
     knows_cluster: AtomicBool,
     /// Whether the client has sent a command that is typical of Redis Cluster clients.

@@ -36,6 +36,7 @@ pub mod handles;
 mod host;
 pub mod memory;
 pub mod random;
+pub mod read_allowance;
 pub mod scope;
 mod shutdown;
 pub mod sweep;

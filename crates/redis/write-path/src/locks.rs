@@ -10,6 +10,8 @@
 //! The keyspace layer's `WriteLock` acquires and releases a lock.
 
 use std::hash::{BuildHasher, RandomState};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, LazyLock};
 
 use aryavarth_types::elements::CollectionId;
@@ -81,6 +83,7 @@ pub struct KeyLocks {
     /// Whether a command is waiting for several locks to be released. To avoid starving that
     /// command, no new lock is granted in the meantime.
     are_draining: bool,
+    is_contended: Arc<AtomicBool>,
 }
 
 /// Methods for writers that do not take a lock themselves.
@@ -120,6 +123,7 @@ impl KeyLocks {
         if !self.has_held_locks() {
             return false;
         }
+        self.is_contended.store(true, Relaxed);
         let hashes: Vec<u64> = keys.into_iter().map(hash).collect();
         let is_in_the_way = |lock: &&mut Lock| {
             lock.is_held
@@ -140,6 +144,7 @@ impl KeyLocks {
     /// Like [`must_wait_for_keys`](KeyLocks::must_wait_for_keys), for a command that may write any
     /// key.
     pub fn must_wait_for_any_lock(&mut self) -> bool {
+        self.is_contended.store(true, Relaxed);
         for lock in self.locks.iter_mut().filter(|lock| lock.is_held) {
             (lock.is_awaited, self.are_draining) = (true, true);
         }
@@ -155,6 +160,7 @@ impl KeyLocks {
 
     /// Enqueues a lock request, and returns the locks that are ahead of it.
     pub fn request_lock(&mut self, key_set: &Arc<LockedKeySet>) -> Vec<Arc<LockedKeySet>> {
+        self.is_contended.store(true, Relaxed);
         let earlier = self.locks.iter().map(|lock| Arc::clone(&lock.locked)).collect();
         let key_set = Arc::clone(key_set);
         self.locks.push(Lock {
@@ -178,8 +184,16 @@ impl KeyLocks {
         let may_grant = !self.are_draining;
         if may_grant && let Some(lock) = self.get_mut(locked) {
             lock.is_held = true;
+            self.is_contended.store(self.locks.len() > 1, Relaxed);
         }
         may_grant
+    }
+
+    /// Returns a flag that tells the holder of the lock on all keys whether another request is
+    /// waiting for it. The flag can be read without locking the queue. It has no meaning for the
+    /// holders of other locks.
+    pub fn contention_flag(&self) -> Arc<AtomicBool> {
+        Arc::clone(&self.is_contended)
     }
 
     /// Marks the held locks as [busy](KeyLocks::is_held_by_busy_script) until they are released.

@@ -16,6 +16,7 @@ use aryavarth_keyspace::error::{
 use aryavarth_keyspace::handles::access::ReadClock;
 use aryavarth_keyspace::handles::all_keys::LeaderShards;
 use aryavarth_keyspace::memory::MemoryMeter;
+use aryavarth_keyspace::read_allowance::BLOCKS_WRITERS_TEXT;
 use aryavarth_keyspace::write_lock::acquire_apply_lock;
 use aryavarth_keyspace::{ClientFlags, Data, RequestOrigin};
 use aryavarth_query::{
@@ -353,6 +354,9 @@ impl Documents<'_, '_> {
             || call.client.killed.load(Ordering::Relaxed)
         {
             return Err(SearchError::Host("TRYAGAIN The connection is closing".to_owned()));
+        }
+        if call.client.read_allowance.is_exhausted() {
+            return Err(SearchError::Host(BLOCKS_WRITERS_TEXT.to_owned()));
         }
         let is_awaited = || {
             without_panic_containment(&call.delays_others)

@@ -1,7 +1,9 @@
 //! Runs a single command: accounts for its memory, moves it to another thread if it is slow, and
 //! validates its reply.
 
-use aryavarth_acl::spec::flags::Flags;
+use std::sync::Arc;
+
+use aryavarth_acl::spec::flags::{Categories, Flags};
 use aryavarth_acl::spec::{CommandSpec, SpecialCommand};
 use aryavarth_keyspace::error::{
     CommandError, CommandResult, NO_MEMORY, RestartReason, WRITE_REPLY_TOO_LONG, WRONG_LENGTH,
@@ -60,7 +62,8 @@ impl ServerContext<'_, '_> {
         part.call.first_own = self.call.first_own;
         let result = match entry.0.flags.contains(Flags::WRITE) {
             true => part.run_writing_part(args, reply),
-            false => part.run(args, reply),
+            false if part.turn.unit.is_on_worker() => part.run(args, reply),
+            false => part.run_reading_part(args, reply),
         };
         if let Some(batch) = part.call.depends {
             self.call.add_commit_dependency(batch);
@@ -231,6 +234,26 @@ impl ServerContext<'_, '_> {
             true => self.call_handler(args, reply),
             false => Err(NO_MEMORY),
         }
+    }
+
+    /// Runs a command without the write flag inside an offloaded transaction or script, and charges
+    /// a read to the [read allowance](aryavarth_keyspace::read_allowance).
+    ///
+    /// Of a script's reads, only searches are charged. Applications rely on scripts that scan and
+    /// then delete many keys, and `busy-reply-threshold` already governs those.
+    #[cold]
+    fn run_reading_part(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+        let is_charged = self.spec.flags.contains(Flags::READONLY)
+            && (!self.turn.runs_script || self.spec.categories.contains(Categories::SEARCH))
+            && self.data_context().work_budget().is_cancellable();
+        if !is_charged {
+            return self.run(args, reply);
+        }
+        let client = Arc::clone(self.session.caller_context().flags);
+        client.read_allowance.charge(|| {
+            self.data_context().work_budget().check_client_alive()?;
+            self.run(args, reply)
+        })
     }
 
     /// Runs a write command inside a transaction or script, and charges the bytes that it adds to

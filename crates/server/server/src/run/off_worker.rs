@@ -221,13 +221,17 @@ impl<'e, U: OffloadedRequest> Execution<'e, U> {
         let snapshot = self.take_snapshot(&plan.isolation)?;
 
         let start = reply.savepoint();
-        let mut run_body = |snapshot, reply: &mut Reply<'_>| {
+        let mut run_body = |snapshot, is_locked: bool, reply: &mut Reply<'_>| {
+            let contention = (is_locked && plan.scope == LockScope::Shard)
+                .then(|| server.data.lock_queue(detached.queue_id).locks().contention_flag());
             detached.run(server, session, U::MODE, snapshot, |cx| {
                 cx.turn.unit.set_catalog(catalog.as_ref().map(|it| Arc::clone(it.catalog())));
-                unit.run(cx, reply)
+                let Some(contention) = contention else { return unit.run(cx, reply) };
+                let client = Arc::clone(cx.session.caller_context().flags);
+                client.read_allowance.enforce(contention, || unit.run(cx, reply))
             })
         };
-        let (mut result, mut finished) = run_body(snapshot.clone(), reply);
+        let (mut result, mut finished) = run_body(snapshot.clone(), lock.is_some(), reply);
         // A snapshot is invalidated if it lives too long under heavy writes, or if the disk is
         // full.
         let has_ended = snapshot.is_some_and(|it| it.is_invalidated());
@@ -238,7 +242,7 @@ impl<'e, U: OffloadedRequest> Execution<'e, U> {
             }
             reply.roll_back_to(start);
             lock = Some(lock.map_or_else(|| self.lock_keys(plan.scope), Ok)?);
-            (result, finished) = run_body(None, reply);
+            (result, finished) = run_body(None, true, reply);
         }
         let job = result?;
 

@@ -212,6 +212,39 @@ fn searches_of_close_words_end_if_they_take_all_threads_or_one_transaction() {
     run(client, "FT.CREATE j SCHEMA t TAG");
 }
 
+#[test]
+fn slow_reads_in_a_transaction_or_script_give_way_to_writers() {
+    let server = TestServer::new().set("busy-reply-threshold", 60_000).start();
+    let slow = &mut server.client();
+    let writer = &mut server.client();
+    run(slow, "FT.CREATE i PREFIX 1 a SCHEMA t TEXT");
+    run(slow, &format!("HSET a t {}{}z", "x,".repeat(2000), "y,".repeat(2000)));
+    run(slow, "FT.INFO i");
+    let words = "x ".repeat(1000) + "z";
+    let search = |timeout| vec!["FT.SEARCH", "i", words.as_str(), "SLOP", "0", "TIMEOUT", timeout];
+    let script = "while true do redis.pcall('FT.SEARCH', 'i', 'x z', 'SLOP', 0) end";
+    let aborted = "blocking all writers";
+    let cases = [
+        // A single search takes no lock, so it runs until its own timeout.
+        (vec![vec!["MULTI"], search("800"), vec!["EXEC"]], "Timeout"),
+        (vec![vec!["MULTI"], vec!["SET", "undone", "1"], search("0"), vec!["EXEC"]], aborted),
+        (vec![vec!["MULTI"], vec!["EVAL_RO", "while true do end", "0"], vec!["EXEC"]], aborted),
+        (vec![vec!["EVAL", script, "0"]], aborted),
+    ];
+    for (requests, error) in cases {
+        slow.send_all(&requests).unwrap();
+        std::thread::scope(|scope| {
+            let replies =
+                scope.spawn(|| Vec::from_iter(requests.iter().map(|_| slow.read_reply().unwrap())));
+            while !replies.is_finished() {
+                run(writer, "INCR counter");
+            }
+            assert_error(replies.join().unwrap().last().unwrap(), error);
+        });
+    }
+    assert_eq!(run_command(slow, "EXISTS undone"), Reply::Integer(0));
+}
+
 /// Creates a vector index, which keeps its vectors in memory. Then waits until the server's first
 /// search index has flushed its write buffer to files.
 fn create_in_memory(client: &mut Connection, name_and_prefixes: &str) {

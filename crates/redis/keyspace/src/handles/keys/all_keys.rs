@@ -10,7 +10,6 @@ mod slot;
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use crate::Data;
 use aryavarth::{EntryRef, Error, Keyspace, ScanPosition, UnixMillis};
@@ -30,9 +29,10 @@ pub use self::scan::{
 pub use self::slot::{reply_with_slot_key_count, reply_with_slot_keys};
 use crate::ClientFlags;
 use crate::Context;
-use crate::error::{CommandError, CommandResult, DISCONNECTED};
+use crate::error::{CommandError, CommandResult};
 use crate::handles::access::is_hidden_by_expiry;
 use crate::handles::context::CommandMode;
+use crate::handles::work::check_not_cancelled;
 
 /// Number of keys read in the first step of a scan. This small step is enough for a caller that
 /// only needs one arbitrary key.
@@ -74,8 +74,7 @@ impl ScanRequester {
         match self.mode {
             CommandMode::Transaction if !self.is_in_stoppable_unit => Ok(()),
             CommandMode::Single if data.shutdown.is_closing() => Err(ENDING),
-            _ if self.client.killed.load(Ordering::Relaxed) => Err(DISCONNECTED),
-            _ => Ok(()),
+            _ => check_not_cancelled(&self.client),
         }
     }
 }

@@ -12,8 +12,9 @@ use aryavarth_acl::spec::flags::Flags;
 use aryavarth_resp::Args;
 
 use super::copies::LARGE_WRITE_BYTES;
-use crate::error::{CommandResult, DISCONNECTED, RestartReason};
+use crate::error::{CommandError, CommandResult, DISCONNECTED, RestartReason};
 use crate::handles::context::{CommandMode, LARGE_VALUE_BYTES};
+use crate::read_allowance::BLOCKS_WRITERS_TEXT;
 use crate::{ClientFlags, Context};
 
 /// Maximum number of elements that a command or a transaction reads on its worker.
@@ -85,8 +86,15 @@ fn needs_only_keys(spec: &CommandSpec) -> bool {
     !spec.key_specs.is_empty() && !spec.flags.intersects(Flags::NOSCRIPT.with(Flags::NO_MULTI))
 }
 
-fn check_connected(client: &ClientFlags) -> CommandResult {
-    if client.killed.load(Ordering::Relaxed) { Err(DISCONNECTED) } else { Ok(()) }
+/// Fails if the client has been killed, or if its reads have held up all writers for too long.
+pub(in crate::handles) fn check_not_cancelled(client: &ClientFlags) -> CommandResult {
+    if client.killed.load(Ordering::Relaxed) {
+        Err(DISCONNECTED)
+    } else if client.read_allowance.is_exhausted() {
+        Err(CommandError::limit(BLOCKS_WRITERS_TEXT))
+    } else {
+        Ok(())
+    }
 }
 
 /// Tracks how much work a command does, and decides whether the command can stay on its worker
@@ -178,10 +186,10 @@ impl WorkBudget<'_, '_, '_> {
     }
 
     /// Fails if the command is running on a dedicated thread and its client has been killed or its
-    /// user revoked.
+    /// user revoked, or its [read allowance](crate::read_allowance) is exhausted.
     #[inline]
     pub fn check_client_alive(&self) -> CommandResult {
-        if self.is_cancellable() { check_connected(self.cx.caller.flags) } else { Ok(()) }
+        if self.is_cancellable() { check_not_cancelled(self.cx.caller.flags) } else { Ok(()) }
     }
 
     /// Returns a closure that a job can call between its steps to perform
@@ -195,7 +203,7 @@ impl WorkBudget<'_, '_, '_> {
             self.cx.access.execution_thread()
         };
         let client = self.may_stop_on(thread).then(|| Arc::clone(self.cx.caller.flags));
-        move || client.as_deref().map_or(Ok(()), check_connected)
+        move || client.as_deref().map_or(Ok(()), check_not_cancelled)
     }
 
     /// Lets the request keep running after its client is killed. Requests that run on a worker
@@ -207,7 +215,7 @@ impl WorkBudget<'_, '_, '_> {
     /// Returns whether the work may be cancelled when its connection closes. Replayed writes may
     /// not, because they have already been acknowledged.
     #[inline]
-    pub(crate) fn is_cancellable(&self) -> bool {
+    pub fn is_cancellable(&self) -> bool {
         self.may_stop_on(self.cx.access.execution_thread())
     }
 

@@ -6,7 +6,9 @@
 //!                                                           null ◀─ no ─┴─ yes ─▶ run ─▶ one batch
 //! ```
 //!
-//! Other clients can concurrently read committed data and write other keys.
+//! Other clients can concurrently read committed data and write other keys. A transaction that only
+//! reads uses a snapshot instead of a lock if it can. One that has to lock all keys is subject to
+//! the [read allowance](aryavarth_keyspace::read_allowance).
 //!
 //! A transaction that changes index definitions first locks the catalog and then edits a copy of
 //! it.
@@ -23,9 +25,9 @@ use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_keyspace::handles::work::exceeds_worker_limits;
 use aryavarth_resp::Reply;
-use aryavarth_write_path::{QueueId, WatchFlag};
+use aryavarth_write_path::{QueueId, QueueIds, WatchFlag};
 
-use super::are_unchanged;
+use super::{are_unchanged, can_run_again};
 use crate::jobs::Job;
 use crate::run::off_worker::{self, Isolation, LockPlan, LockScope, OffloadedRequest};
 use crate::run::{Resolver, ServerContext};
@@ -67,6 +69,19 @@ pub(super) fn can_be_offloaded(transaction: &Transaction) -> bool {
     })
 }
 
+/// Returns whether a transaction only reads, and is atomic without a lock. A search takes its own
+/// snapshot, so it must be the only command. Other commands over all keys, which a script may also
+/// call, read the latest state.
+fn reads_one_snapshot(transaction: &Transaction) -> bool {
+    transaction.commands().all(|(spec, _)| {
+        let uses_snapshot = match spec.categories.contains(Categories::SEARCH) {
+            true => transaction.commands().len() == 1,
+            false => !spec.is_about_all_keys && !spec.is_script(),
+        };
+        uses_snapshot && spec.flags.contains(Flags::READONLY) && can_run_again(spec)
+    })
+}
+
 /// Starts a transaction on another thread while the connection waits.
 pub(super) fn offload_transaction(
     cx: &mut ServerContext<'_, '_>,
@@ -84,7 +99,7 @@ pub(super) fn offload_transaction(
 impl OffloadedRequest for LongTransaction {
     const MODE: CommandMode = CommandMode::Transaction;
 
-    fn locks(&self, _: &Data, _: QueueId) -> LockPlan {
+    fn locks(&self, data: &Data, queue_id: QueueId) -> LockPlan {
         // Run administrative commands without locking any keys, so that a user's script cannot
         // delay them.
         if super::is_admin_only(&self.transaction) && self.watched.0.is_empty() {
@@ -97,7 +112,15 @@ impl OffloadedRequest for LongTransaction {
             spec.categories.contains(Categories::SEARCH) && spec.flags.contains(Flags::WRITE)
         });
         let scope = if uses_any_key { LockScope::Shard } else { LockScope::Keys };
-        LockPlan { isolation: Isolation::Lock, scope, edits_catalog }
+        // A sharded cluster has no shard to take a snapshot of unless the transaction names a key.
+        let needs_no_lock = self.watched.0.is_empty()
+            && reads_one_snapshot(&self.transaction)
+            && !(data.is_sharded() && self.keys().is_empty());
+        let isolation = match needs_no_lock {
+            true => Isolation::Snapshot(QueueIds::single(queue_id)),
+            false => Isolation::Lock,
+        };
+        LockPlan { isolation, scope, edits_catalog }
     }
 
     fn run(
