@@ -14,6 +14,7 @@ use crate::IndexDefinition;
 use crate::document_snapshot::{DocumentSnapshot, UncommittedWrites};
 use crate::error::Result;
 use crate::indexer::Indexer;
+use crate::pacing::BURST;
 use crate::supervisor::IndexingContext;
 use crate::upkeep::IndexMaintenance;
 
@@ -53,7 +54,8 @@ pub fn run_indexing_loop(
             }
         }
         if !upkeep.run_maintenance_step(indexer, &background, now) {
-            data.shutdown_signal().wait_timeout(INTERVAL);
+            let pause = if indexer.is_pacing(now) { BURST / 2 } else { INTERVAL };
+            data.shutdown_signal().wait_timeout(pause);
         }
     }
     upkeep.save_on_shutdown(indexer, data);

@@ -29,6 +29,7 @@ use aryavarth_write_path::{BatchId, QueueId};
 
 use crate::IndexDefinition;
 use crate::background::{BackgroundIndexingContext, is_indexing_enabled};
+use crate::changes::KEYS_PER_STEP;
 use crate::document_snapshot::{DocumentSnapshot, UncommittedWrites};
 use crate::error::IndexerError;
 use crate::indexer::Indexer;
@@ -81,6 +82,7 @@ impl SearchCall {
             refusal: OnceCell::new(),
             is_lost: Cell::new(false),
             failed_read: Cell::new(None),
+            needed_fields: Cell::new(None),
         })
     }
 }
@@ -110,6 +112,9 @@ pub struct RunningSearch<'c> {
     /// The original error from a failed document read, kept because the search propagates only its
     /// message.
     failed_read: Cell<Option<IndexerError>>,
+    /// The number of leading schema fields that a query reads, or `None` for a call that concerns
+    /// the whole index, such as `FT.INFO`.
+    needed_fields: Cell<Option<usize>>,
 }
 
 impl RunningSearch<'_> {
@@ -121,6 +126,12 @@ impl RunningSearch<'_> {
     /// Overrides the timeout that was passed to [`SearchCall::begin`].
     pub fn with_timeout(self, timeout_millis: u64) -> Self {
         RunningSearch { deadline: after(self.call.began, timeout_millis), ..self }
+    }
+
+    /// Declares this call to be a query that reads only the first `field_count` fields of the
+    /// schema. It then waits neither for graph repairs nor for later fields to be indexed.
+    pub fn declare_query(&self, field_count: usize) {
+        self.needed_fields.set(Some(field_count));
     }
 
     /// Removes the time and memory limits. Use this for work that may be aborted only by a shutdown
@@ -137,7 +148,31 @@ impl RunningSearch<'_> {
         definition: &IndexDefinition,
         search: impl Fn(&Index, &dyn SearchHost) -> aryavarth_search_index::Result<R>,
     ) -> Result<R, CommandError> {
+        if let Some(old) = self.usable_predecessor(indexer, definition) {
+            match self.search(&old, &search) {
+                Err(
+                    IndexerError::TooLarge { .. }
+                    | IndexerError::FilesTooLarge { .. }
+                    | IndexerError::Failed,
+                ) => {}
+                outcome => return outcome.map_err(|it| self.explain(it)),
+            }
+        }
         self.search(&*self.live(indexer, definition)?, search).map_err(|it| self.explain(it))
+    }
+
+    /// Returns the index from before an unfinished `FT.ALTER`, if it has all the fields that this
+    /// call needs. A database that is scanned in a single step switches to the new index at once.
+    fn usable_predecessor(
+        &self,
+        indexer: &Indexer,
+        definition: &IndexDefinition,
+    ) -> Option<Arc<LiveIndex>> {
+        let needed = self.needed_fields.get()?;
+        let (_, old) = indexer.find_predecessor(definition, self.memory_limit())?;
+        (needed <= old.schema.fields.len()
+            && self.keyspace().estimated_len() > KEYS_PER_STEP as u64)
+            .then_some(old)
     }
 
     /// Returns the keys of all searchable documents. Falls back on scanning the store if the index
@@ -183,6 +218,10 @@ impl RunningSearch<'_> {
         live: &LiveIndex,
         search: impl Fn(&Index, &dyn SearchHost) -> aryavarth_search_index::Result<R>,
     ) -> crate::Result<R> {
+        match self.needed_fields.get() {
+            Some(_) => live.usage.pacer.record_search(self.call.began),
+            None => run_unmetered(|| live.await_graph_repairs(self))?,
+        }
         loop {
             let reading = run_unmetered(|| live.catch_up_and_lock(self))?;
             let host = Documents { running: self, moment: Some((&reading.moment, live)) };

@@ -13,7 +13,8 @@ use std::fs;
 use std::io::{self, BufWriter, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
-use aryavarth_search_index::{Index, SavedGraphs};
+use aryavarth_query::schema::FieldNumber;
+use aryavarth_search_index::SavedGraphs;
 use xxhash_rust::xxh3::xxh3_128;
 
 pub(crate) struct GraphFiles {
@@ -42,15 +43,20 @@ impl GraphFiles {
     }
 
     /// Streams an index's graphs to a file, because a server near its memory limit has no room for
-    /// a serialized copy.
-    pub fn write(&self, name: &[u8], index: &Index) -> io::Result<()> {
+    /// a serialized copy. `serialize` writes the graph of one of the `fields`.
+    pub fn write<'f>(
+        &self,
+        name: &[u8],
+        fields: impl Iterator<Item = (FieldNumber, &'f [u8])>,
+        serialize: impl Fn(FieldNumber, &mut dyn Write) -> io::Result<()>,
+    ) -> io::Result<()> {
         fs::create_dir_all(&self.folder)?;
         let new = self.folder.join("new");
         let write = || {
             let mut file = BufWriter::new(fs::File::create(&new)?);
-            for (field, vectors) in index.vector_indexes() {
+            for (number, field) in fields {
                 write_part(&mut file, |file| file.write_all(field))?;
-                write_part(&mut file, |file| vectors.serialize_graph_to_writer(file))?;
+                write_part(&mut file, |file| serialize(number, file))?;
             }
             file.flush()?;
             fs::rename(&new, self.path(name))

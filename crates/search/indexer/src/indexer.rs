@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use aryavarth::{KvStore, Watcher};
 use aryavarth_keyspace::Data;
-use aryavarth_search_index::Index;
 use parking_lot::{Mutex, RwLock};
 
 use crate::IndexDefinition;
@@ -17,7 +16,7 @@ use crate::cursors::Cursors;
 use crate::error::Result;
 use crate::live::{IndexCheckpoint, LiveIndex, file_limit};
 use crate::storage::Storage;
-use crate::usage::{IndexResourceUsage, TotalIndexUsage};
+use crate::usage::{IndexResourceUsage, TotalIndexUsage, is_memory_scarce};
 
 pub struct Indexer {
     pub cursors: Cursors,
@@ -179,13 +178,43 @@ impl Indexer {
     }
 
     /// Returns the time until which a write to `keys` in database 0 should be delayed, if an index
-    /// that covers them is still catching up.
+    /// that covers them is still catching up. Otherwise, the write is charged to the indexes that
+    /// are pacing their writers.
     pub fn throttle_deadline(&self, keys: &[&[u8]], now: Duration) -> Option<Duration> {
         if now >= Duration::from_millis(self.totals.slows_until.load(Ordering::Relaxed)) {
             self.totals.may_slow_writers.store(false, Ordering::Relaxed);
             return None;
         }
-        keys.iter().find_map(|key| self.changes.throttle_deadline(key, now))
+        self.changes.admit_write(keys, now)
+    }
+
+    /// Returns whether any index is pacing its writers.
+    pub(crate) fn is_pacing(&self, now: Duration) -> bool {
+        self.indexes.read().values().any(|index| index.usage.pacer.is_active(now))
+    }
+
+    /// Returns the index from before an `FT.ALTER` that stays in service while the index for
+    /// `definition` is being built, provided that there is enough memory for both.
+    ///
+    /// The relationship is derived from the definitions, so it also holds on replicas and after a
+    /// restart. The predecessor receives all changes, like any other index.
+    pub(crate) fn find_predecessor(
+        &self,
+        definition: &IndexDefinition,
+        memory_limit: usize,
+    ) -> Option<(u128, Arc<LiveIndex>)> {
+        let indexes = self.indexes.read();
+        let status = indexes.get(&definition.id).map(|index| index.status()).unwrap_or_default();
+        if !status.is_building() || is_memory_scarce(self.memory_usage(), memory_limit) {
+            return None;
+        }
+        indexes
+            .iter()
+            .filter(|(_, old)| {
+                old.is_extended_by(definition) && old.status().percent > status.percent
+            })
+            .max_by_key(|(_, old)| (old.status().percent, old.schema.fields.len()))
+            .map(|(id, old)| (*id, Arc::clone(old)))
     }
 
     pub(crate) fn all_indexes(&self) -> Vec<(u128, Arc<LiveIndex>)> {
@@ -208,8 +237,7 @@ impl Indexer {
         // After `FT.ALTER`, prefer the graphs of the previous index, which are newer than the saved
         // file.
         let earlier = self.all_indexes().into_iter().filter(|(_, index)| index.name == *name);
-        let graphs =
-            earlier.filter_map(|(_, index)| index.with_complete_index(Index::save_graphs)).next();
+        let graphs = earlier.filter_map(|(_, index)| index.copy_graphs()).next();
         let graphs = graphs.unwrap_or_else(|| self.storage.graphs.read(name));
         self.store.set_watcher(Some(Arc::clone(&self.changes) as Arc<dyn Watcher>));
         let changes = Arc::clone(&self.changes);

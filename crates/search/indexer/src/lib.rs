@@ -12,6 +12,9 @@
 //!                                           a background thread      a search, before it runs
 //! ```
 //!
+//! Maintenance is left to background threads, which lock an index only for short steps. Writers are
+//! paced while an index is being searched, so that a search finds few pending keys.
+//!
 //! After a restart, an index resumes from a checkpoint and reads only the keys that have changed
 //! since.
 //!
@@ -40,6 +43,7 @@ mod key_memory;
 mod key_scan;
 mod live;
 mod merging;
+mod pacing;
 mod storage;
 mod supervisor;
 mod upkeep;

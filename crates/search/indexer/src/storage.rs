@@ -12,7 +12,6 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use aryavarth::KvStore;
 use aryavarth_postings::{PostingsError, SegmentDestination, SegmentDirectory};
-use aryavarth_search_index::Index;
 
 use crate::graph_files::GraphFiles;
 
@@ -63,20 +62,22 @@ impl Storage {
         self.version.load(Relaxed)
     }
 
-    /// Flushes an index's buffer to a new segment. If the disk write fails, the segment is kept in
-    /// memory until a merge moves it to disk.
-    pub fn flush(&self, index: &mut Index) -> Result<(), PostingsError> {
-        self.record_change();
+    /// Calls `write` to flush a buffer to a new segment. If the disk write fails, the segment is
+    /// kept in memory until a merge moves it to disk.
+    pub fn flush<T>(
+        &self,
+        mut write: impl FnMut(SegmentDestination<'_>) -> Result<T, PostingsError>,
+    ) -> Result<T, PostingsError> {
         if let Some(folder) = self.segment_directory() {
-            let outcome = index.flush(SegmentDestination::Folder(folder));
+            let outcome = write(SegmentDestination::Folder(folder));
             match (self.is_failing.swap(outcome.is_err(), Relaxed), outcome) {
-                (_, Ok(())) => return Ok(()),
+                (_, Ok(written)) => return Ok(written),
                 (false, Err(error)) => {
                     tracing::warn!(%error, "cannot store search indexes on disk, so they will grow in memory")
                 }
                 (true, Err(_)) => {}
             }
         }
-        index.flush(SegmentDestination::Memory)
+        write(SegmentDestination::Memory)
     }
 }

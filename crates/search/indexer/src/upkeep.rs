@@ -30,6 +30,9 @@ const BUSY_SAVE_INTERVAL: Duration = Duration::from_secs(60);
 const FEWEST_CHANGES: u64 = 1000;
 /// Minimum time between two checkpoints.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
+/// How long an index that paces its writers may repeat its short steps before the next index has
+/// its turn.
+const TURN_TIME: Duration = Duration::from_millis(10);
 
 /// The state of the background indexing thread. All timestamps come from the monotonic clock.
 #[derive(Default)]
@@ -64,8 +67,18 @@ impl IndexMaintenance {
         memory_limit: usize,
         now: Duration,
     ) {
-        let defined: BTreeSet<_> =
-            definitions.inspect(|it| _ = indexer.get_or_create_index(it)).map(|it| it.id).collect();
+        let mut defined = BTreeSet::new();
+        let mut predecessors = BTreeSet::new();
+        for definition in definitions {
+            indexer.get_or_create_index(definition);
+            defined.insert(definition.id);
+            predecessors
+                .extend(indexer.find_predecessor(definition, memory_limit).map(|(id, _)| id));
+        }
+        // Give up the old indexes before their files can make the new ones exceed the budget.
+        if !predecessors.is_empty() && indexer.file_bytes() > indexer.file_limit() / 4 * 3 {
+            predecessors.clear();
+        }
         let (start, saved) = *self.start.get_or_insert_with(|| (now, indexer.all_indexes().len()));
         // Keep restored indexes for a while after startup, because the node may not have received
         // their definitions yet.
@@ -87,6 +100,7 @@ impl IndexMaintenance {
             let notes = self.notes.entry(id).or_insert_with(new);
             match defined.contains(&id) {
                 true => notes.last_defined = now,
+                false if predecessors.contains(&id) => {}
                 false => dropped.push((now - notes.last_defined, id)),
             }
             if now - notes.last_retry > RETRY_DELAY {
@@ -151,7 +165,7 @@ impl IndexMaintenance {
             let Some(notes) = self.notes.get_mut(&id).filter(|it| it.paused_until <= now) else {
                 continue;
             };
-            let outcome = index.run_indexing_step(supervisor);
+            let outcome = run_turn(&index, supervisor);
             if let Err(error) = &outcome {
                 notes.paused_until = now + ERROR_DELAY;
                 // An unreadable record prevents the index from making progress. Mark startup as
@@ -205,21 +219,33 @@ fn enforce_file_limit(indexer: &Indexer, context: &dyn IndexingContext<'_>) {
     }
 }
 
+/// Gives one index its turn on the background thread. Returns whether it may have more work.
+fn run_turn(index: &LiveIndex, context: &dyn IndexingContext<'_>) -> crate::Result<bool> {
+    let end = clock::monotonic_now() + TURN_TIME;
+    while index.run_indexing_step(context)? {
+        let now = clock::monotonic_now();
+        if now >= end || !index.usage.pacer.is_active(now) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 impl MaintenanceState {
     fn save(&mut self, storage: &Storage, live: &LiveIndex) {
         if storage.is_persistence_disabled() {
             return;
         }
-        let saved = live.with_complete_index(|index| {
+        let due = live.with_complete_index(|index| {
             let documents = index.document_count();
             let changes = index.graph_change_count();
             let is_due =
                 changes.abs_diff(self.saved_changes) >= FEWEST_CHANGES.max(documents / 100);
-            is_due.then(|| (storage.graphs.write(&live.name, index), changes))
+            is_due.then_some(changes)
         });
-        let Some((outcome, changes)) = saved.flatten() else { return };
+        let Some(changes) = due.flatten() else { return };
         self.saved_changes = changes;
-        if let Err(error) = outcome {
+        if let Err(error) = live.save_graphs() {
             tracing::warn!(index = %live.name.escape_ascii(), %error, "failed to save a vector graph: it will be rebuilt at the next startup");
         }
     }

@@ -9,8 +9,9 @@ use std::time::Duration;
 use aryavarth_search_index::Index;
 use parking_lot::Mutex;
 
-use crate::changes::{PendingMemory, ThrottleDeadline};
+use crate::changes::{KEYS_PER_STEP, PendingMemory};
 use crate::key_memory::KeyMemoryMeter;
+use crate::pacing::{BURST, PACING_SPAN, WritePacer};
 
 /// Number of pending keys above which an index throttles writes to the keys that it covers.
 const MAX_BACKLOG: usize = 4096;
@@ -20,6 +21,14 @@ const MAX_LAG: Duration = Duration::from_millis(500);
 /// unless it is renewed, so a stalled index cannot block writers forever.
 const SHORTEST_SPAN: Duration = Duration::from_millis(50);
 const LONGEST_SPAN: Duration = Duration::from_secs(1);
+/// The intended duration of a background indexing step while the index is being searched.
+const STEP_TIME: Duration = Duration::from_micros(500);
+
+/// Returns whether indexes that use `bytes` are so close to `limit` that saving memory takes
+/// priority over the latency of searches.
+pub(crate) fn is_memory_scarce(bytes: usize, limit: usize) -> bool {
+    bytes > limit - limit / 8
+}
 
 /// Resource usage summed over all indexes.
 #[derive(Default)]
@@ -48,9 +57,8 @@ pub(crate) struct IndexResourceUsage {
     memory: AtomicUsize,
     buffer: AtomicUsize,
     files: AtomicUsize,
-    slows_until: ThrottleDeadline,
-    /// A moving average of the time taken to index one key, in nanoseconds.
-    nanos_per_key: AtomicU64,
+    indexed_keys: AtomicU64,
+    pub pacer: Arc<WritePacer>,
 }
 
 impl IndexResourceUsage {
@@ -61,8 +69,8 @@ impl IndexResourceUsage {
             memory: 0.into(),
             buffer: 0.into(),
             files: 0.into(),
-            slows_until: Arc::default(),
-            nanos_per_key: 0.into(),
+            indexed_keys: 0.into(),
+            pacer: Arc::default(),
         }
     }
 
@@ -119,35 +127,55 @@ impl IndexResourceUsage {
 
     /// Records how long it took to index a key.
     pub fn record_key_indexing_time(&self, time: Duration) {
-        let mean = self.nanos_per_key.load(Relaxed);
-        // Cap outliers, because a single stall or huge value says little about the following keys.
-        let nanos = (time.as_nanos() as u64).min(8 * mean + 1_000_000);
-        self.nanos_per_key.store((15 * mean + nanos) / 16, Relaxed);
+        self.pacer.record_key_time(time);
+        self.indexed_keys.fetch_add(1, Relaxed);
+    }
+
+    /// Returns how many times a key has been indexed.
+    pub fn indexed_key_count(&self) -> u64 {
+        self.indexed_keys.load(Relaxed)
+    }
+
+    /// Returns how many pending keys a background step may index while it holds the index lock.
+    pub fn keys_per_step(&self, now: Duration) -> usize {
+        if !self.pacer.is_searched(now) {
+            return KEYS_PER_STEP;
+        }
+        let keys = STEP_TIME.as_nanos() / self.pacer.key_time().as_nanos().max(1);
+        (keys as usize).clamp(1, KEYS_PER_STEP)
+    }
+
+    /// Records that the index is working, and paces writers if its backlog would delay searches.
+    pub fn record_progress(&self, has_backlog: bool, now: Duration) {
+        if self.pacer.record_progress(has_backlog, now) {
+            self.announce_backpressure(now + PACING_SPAN);
+        }
     }
 
     /// Estimates the time needed to index `key_count` keys, based on the recent average.
     pub fn estimate_indexing_time(&self, key_count: usize) -> Duration {
-        Duration::from_nanos(self.nanos_per_key.load(Relaxed).saturating_mul(key_count as u64))
+        self.pacer.key_time() * key_count as u32
     }
 
     /// Applies backpressure if the backlog of `keys` unindexed keys is too large. Called repeatedly
     /// while the index is catching up.
     pub fn record_backlog(&self, keys: usize, now: Duration) {
+        self.record_progress(self.pacer.lag(keys) > BURST / 4, now);
         let excess = self.estimate_indexing_time(keys).saturating_sub(MAX_LAG);
         if keys > MAX_BACKLOG || !excess.is_zero() {
             // The greater the lag, the longer writers are throttled. A short period could expire
             // too early, because throttling is not renewed during a flush or while a large value is
             // being indexed.
             let until = now + excess.clamp(SHORTEST_SPAN, LONGEST_SPAN);
-            self.slows_until.store(until.as_millis() as u64, Relaxed);
-            self.totals.slows_until.fetch_max(until.as_millis() as u64, Relaxed);
-            self.totals.may_slow_writers.store(true, Relaxed);
+            self.pacer.throttle_until(until);
+            self.announce_backpressure(until);
         }
     }
 
-    /// Returns a shared handle to the time until which writers are throttled.
-    pub fn throttle_deadline(&self) -> ThrottleDeadline {
-        Arc::clone(&self.slows_until)
+    /// Makes writers consult the indexes that cover their keys until the given time.
+    fn announce_backpressure(&self, until: Duration) {
+        self.totals.slows_until.fetch_max(until.as_millis() as u64, Relaxed);
+        self.totals.may_slow_writers.store(true, Relaxed);
     }
 }
 
@@ -168,7 +196,7 @@ mod tests {
         let usage = IndexResourceUsage::new(&Arc::default());
         times.iter().for_each(|time| usage.record_key_indexing_time(Duration::from_micros(*time)));
         usage.record_backlog(backlog, Duration::ZERO);
-        Duration::from_millis(usage.throttle_deadline().load(Relaxed))
+        usage.pacer.retry_time(|| backlog, Duration::ZERO).unwrap_or_default()
     }
 
     #[test]

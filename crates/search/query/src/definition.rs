@@ -12,7 +12,7 @@ use aryavarth_types::catalog::IndexEntry;
 use aryavarth_vectors::VectorIndex;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::schema::FieldKind;
+use crate::schema::{FieldKind, field_separator_arguments};
 use crate::{Schema, SearchError};
 
 /// Maximum length of an index name or alias, in bytes.
@@ -106,6 +106,18 @@ impl IndexDefinition {
     pub fn access_scope_hash(&self) -> u128 {
         let prefixes = self.schema.prefixes.iter().map(Vec::as_slice);
         hash([&*self.name].into_iter().chain(prefixes))
+    }
+
+    /// Returns whether this definition only adds fields to the one with the arguments `old_words`
+    /// and the schema `old`, so that both select the same keys and agree on their common fields.
+    pub fn extends(&self, old_words: Args<'_>, old: &Schema) -> bool {
+        let words = self.words.args();
+        let starts_field = |word: &[u8]| field_separator_arguments(word).is_empty();
+        // The name of an added field can change the value that `FILTER` refers to.
+        let mut filtered = old.filter.iter().flat_map(|(_, filter)| filter.referenced_properties());
+        words.get(old_words.len()).is_some_and(starts_field)
+            && words.iter().take(old_words.len()).eq(old_words.iter())
+            && filtered.all(|name| self.schema.find_field(name) == old.find_field(name))
     }
 
     pub fn to_entry(&self) -> IndexEntry {

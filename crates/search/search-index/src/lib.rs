@@ -31,9 +31,12 @@ mod tests;
 #[cfg(test)]
 mod work_tests;
 
+pub use aryavarth_vectors::SerializationStep;
+
 pub use self::error::{IndexError, Result};
 pub use self::index::{
-    DocumentCounts, Index, IndexingOutcome, MergeMode, PlannedMerge, SavedGraphs, SavedIndex,
+    DocumentCounts, Index, IndexingOutcome, MergeMode, PlannedFlush, PlannedMerge, SavedGraphs,
+    SavedIndex,
 };
 pub use self::info::IndexInfo;
 

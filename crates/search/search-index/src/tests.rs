@@ -13,7 +13,7 @@ use aryavarth_testkit::quick_or_full;
 use fastrand::Rng;
 
 use crate::model::ReferenceModel;
-use crate::{DocumentCounts, Index, MergeMode, SavedGraphs};
+use crate::{DocumentCounts, Index, MergeMode, PlannedFlush, SavedGraphs};
 
 const WORDS: [&str; 12] =
     ["run", "runs", "running", "runner", "cat", "cats", "dog", "dig", "the", "über", "a_b", "42"];
@@ -258,6 +258,7 @@ fn the_index_answers_as_the_model_does() {
         let mut indexes = [(); 2].map(|()| Index::new(schema(source), &SavedGraphs::new()));
         indexes.iter_mut().for_each(Index::finish_loading);
         let mut plan = None;
+        let mut flush: Option<PlannedFlush> = None;
         let mut hits = 0;
         let mut merges = 0;
         for order in 0..600 {
@@ -295,6 +296,13 @@ fn the_index_answers_as_the_model_does() {
                     index.finish_merge(it, it.write(to, &|| false).unwrap());
                     (plan, merges) = (None, merges + 1);
                 }
+                (8..16, _) => match flush.take() {
+                    Some(it) => index.finish_flush(&it, it.write(to).unwrap()),
+                    None => {
+                        index.seal_buffer();
+                        flush = index.plan_flush();
+                    }
+                },
                 _ => {}
             }
             hits +=
@@ -305,12 +313,55 @@ fn the_index_answers_as_the_model_does() {
             "too little to show anything: {hits} hits, {merges} merges"
         );
         let [mut index, _] = indexes;
+        if let Some(it) = flush {
+            index.finish_flush(&it, it.write(to).unwrap());
+        }
         keys.0.keys().for_each(|key| _ = index.update_document(key, None, &keys).unwrap());
         while let Some(plan) = index.plan_merge(MergeMode::Busy, to, usize::MAX) {
             index.finish_merge(&plan, plan.write(to, &|| false).unwrap());
         }
         assert_eq!((crate::info::term_count(&index), index.summary().records), (0, 0));
         assert_eq!(index.document_counts(SlotCoverage::Whole).unwrap(), DocumentCounts::default());
+    }
+}
+
+#[test]
+fn a_request_needs_every_field_that_it_reads_from_the_index() {
+    let schema = schema(DocumentType::Hash);
+    for (query, options, count) in [
+        ("*", "SEARCH RETURN 1 p", 0),
+        ("@t:cat", "SEARCH NOCONTENT", 1),
+        ("cat", "SEARCH NOCONTENT", 2),
+        ("@t:cat -ismissing(@g)", "SEARCH NOCONTENT", 3),
+        ("*", "AGGREGATE LOAD 1 g GROUPBY 1 @g", 3),
+        ("*", "SEARCH NOCONTENT SORTBY n", 4),
+        ("*", "SEARCH FILTER n 1 2", 4),
+        ("*", "AGGREGATE APPLY @n*2 AS m", 4),
+        ("cat | @p:[0 0 1 km]", "SEARCH NOCONTENT", 5),
+        ("@v:[VECTOR_RANGE 1 $x]", "SEARCH NOCONTENT", 6),
+        ("*=>[KNN 1 @w $x]", "SEARCH NOCONTENT", 7),
+    ] {
+        let request = request(&schema, query, &bytes([1.0; 3]), options);
+        assert_eq!(request.needed_field_count(), count, "{query} {options}");
+    }
+}
+
+#[test]
+fn a_definition_extends_another_only_by_adding_fields() {
+    let define = |text: &str| {
+        let words = OwnedRequest::from_arguments(text.split(' ').map(str::as_bytes));
+        IndexDefinition::new(b"i", words).unwrap()
+    };
+    for (old, added, expected) in [
+        ("SCHEMA t TEXT", " n NUMERIC", true),
+        ("SCHEMA t TEXT", " SCHEMA ADD weight NUMERIC", true),
+        ("SCHEMA t TEXT", "", false),
+        ("SCHEMA t TEXT", " NOSTEM n NUMERIC", false),
+        ("FILTER @n>1 SCHEMA t TEXT", " m AS n NUMERIC", false),
+    ] {
+        let new = define(&format!("{old}{added}"));
+        let old = define(old);
+        assert_eq!(new.extends(old.words.args(), &old.schema), expected, "{added}");
     }
 }
 

@@ -1,12 +1,11 @@
 //! The index of one vector field.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{self, Write};
 
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::code::{QuantizedQuery, Quantizer};
-use crate::graph::Graph;
+use crate::graph::{Graph, GraphSerializer, SerializationStep};
 use crate::nodes::Nodes;
 use crate::shortlist::{CandidateSet, SearchGoal};
 use crate::{Candidate, VectorError, VectorIndexConfig, VectorQuery};
@@ -142,6 +141,18 @@ impl VectorIndex {
         self.graph().is_some_and(Graph::should_reclaim_memory)
     }
 
+    /// Returns the number of vectors that are waiting to be linked into the graph or unlinked from
+    /// it.
+    pub fn maintenance_backlog(&self) -> usize {
+        self.graph().map_or(0, Graph::backlog)
+    }
+
+    /// Returns whether maintenance is so far behind that it costs significant memory or search
+    /// time.
+    pub fn is_maintenance_lagging(&self) -> bool {
+        self.graph().is_some_and(Graph::is_lagging)
+    }
+
     /// Spends a millisecond or two linking new vectors and repairing the graph around removed ones.
     /// Always processes at least one vector, which can take longer with thousands of dimensions.
     pub fn run_maintenance_step(&mut self) {
@@ -203,17 +214,22 @@ impl VectorIndex {
     /// result is empty for a flat index.
     pub fn serialize_graph(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
-        self.serialize_graph_to_writer(&mut bytes).expect("writing to a Vec cannot fail");
+        let mut step = self.serialize_graph_step(None, &mut bytes);
+        while let SerializationStep::Partial(progress) = step {
+            step = self.serialize_graph_step(Some(progress), &mut bytes);
+        }
         bytes
     }
 
-    /// Serializes the graph like [`Self::serialize_graph`], but streams it to `output` instead of building it
-    /// in memory.
-    ///
-    /// # Errors
-    /// Fails if writing to `output` fails.
-    pub fn serialize_graph_to_writer(&self, output: &mut dyn Write) -> io::Result<()> {
-        self.graph().map_or(Ok(()), |graph| graph.save(output))
+    /// Appends the next part of the result of [`Self::serialize_graph`] to `output`. `progress` is
+    /// `None` for the first step. Vectors may change between steps, but maintenance invalidates the
+    /// output.
+    pub fn serialize_graph_step(
+        &self,
+        progress: Option<Box<GraphSerializer>>,
+        output: &mut Vec<u8>,
+    ) -> SerializationStep {
+        self.graph().map_or(SerializationStep::Complete, |graph| graph.save_step(progress, output))
     }
 
     fn search(

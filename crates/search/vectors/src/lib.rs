@@ -23,6 +23,7 @@ mod tests;
 
 use roaring::RoaringBitmap;
 
+pub use graph::{GraphSerializer, SerializationStep};
 pub use index::VectorIndex;
 pub use metric::Metric;
 

@@ -8,7 +8,8 @@ use fastrand::Rng;
 use roaring::RoaringBitmap;
 
 use crate::{
-    Candidate, GraphOptions, Metric, VectorError, VectorIndex, VectorIndexConfig, VectorQuery,
+    Candidate, GraphOptions, Metric, SerializationStep, VectorError, VectorIndex,
+    VectorIndexConfig, VectorQuery,
 };
 
 const METRICS: [Metric; 3] = [Metric::L2, Metric::InnerProduct, Metric::Cosine];
@@ -285,6 +286,31 @@ fn a_caller_that_works_while_the_graph_is_crowded_bounds_its_memory() {
     model.check_graph();
     model.assert_recall(None, &mut vector);
     assert!(model.index.graph().unwrap().nodes().slot_count() < LARGE * 11 / 10);
+}
+
+#[test]
+fn saving_a_graph_in_steps_tolerates_writes_but_not_maintenance() {
+    let mut rng = Rng::with_seed(4);
+    let mut model = Model::new(4, Metric::L2, GRAPH);
+    (0..1100).for_each(|document| model.set(document, vec![uniform(&mut rng, 4)]));
+    model.finish_work();
+    let expected = model.index.serialize_graph();
+    let begin = |output: &mut Vec<u8>| match model.index.serialize_graph_step(None, output) {
+        SerializationStep::Partial(progress) => Some(progress),
+        _ => panic!("the graph was saved in one step"),
+    };
+    let mut bytes = Vec::new();
+    let first = begin(&mut bytes);
+    let second = begin(&mut Vec::new());
+
+    (1000..1200).for_each(|document| model.set(document, vec![uniform(&mut rng, 4)]));
+    let step = model.index.serialize_graph_step(first, &mut bytes);
+    assert!(matches!(step, SerializationStep::Complete));
+    assert_eq!(bytes, expected);
+
+    model.index.run_maintenance_step();
+    let step = model.index.serialize_graph_step(second, &mut bytes);
+    assert!(matches!(step, SerializationStep::Invalidated));
 }
 
 #[test]

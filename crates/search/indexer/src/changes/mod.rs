@@ -31,7 +31,7 @@ use aryavarth_types::elements::{CollectionPart, decode_owner};
 use parking_lot::{Mutex, RwLock};
 
 pub(crate) use self::changed::{ChangedItem, Key, schema_covers_key};
-pub(crate) use self::pending::{IndexInbox, PendingKeys, PendingMemory, ThrottleDeadline};
+pub(crate) use self::pending::{IndexInbox, PendingKeys, PendingMemory};
 use self::routes::PrefixRoutes;
 pub(crate) use self::scan::{KEYS_PER_STEP, ScanProgress, scan_next_batch};
 use self::undelivered::{QueuedChange, UndeliveredChanges};
@@ -95,10 +95,19 @@ impl ChangeRouter {
         inbox.prefixes().for_each(|prefix| self.routes.write().remove(prefix, inbox));
     }
 
-    /// Returns the throttling deadline of an index that covers `key` and is lagging at time `now`.
-    pub fn throttle_deadline(&self, key: &[u8], now: Duration) -> Option<Duration> {
+    /// Charges a write to the indexes that cover `keys`. If one of them delays the write, returns
+    /// the time at which to try again instead.
+    pub fn admit_write(&self, keys: &[&[u8]], now: Duration) -> Option<Duration> {
         let routes = self.routes.read();
-        routes.inboxes_for_key(key).map(IndexInbox::throttle_deadline).find(|until| now < *until)
+        for inbox in keys.iter().flat_map(|key| routes.inboxes_for_key(key)) {
+            if let Some(until) = inbox.pacer().retry_time(|| inbox.lock().len(), now) {
+                return Some(until);
+            }
+        }
+        for inbox in keys.iter().flat_map(|key| routes.inboxes_for_key(key)) {
+            inbox.pacer().charge(now);
+        }
+        None
     }
 
     /// Delivers queued changes to the indexes. On return, every change that the store reported

@@ -5,9 +5,8 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicU64, AtomicUsize};
-use std::time::Duration;
 
 use aryavarth::KeyspaceNumber;
 use aryavarth_query::{DocumentType, Schema};
@@ -15,6 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::changed::OVERHEAD;
 use super::{KEYS_PER_STEP, Key, ScanProgress};
+use crate::pacing::WritePacer;
 
 /// Maximum memory for one index's pending keys, in bytes. If it is exceeded, the index is rebuilt
 /// from a full scan.
@@ -29,9 +29,6 @@ const GUARANTEED: usize = 64 << 10;
 /// A shared counter of the memory used by the pending keys of all indexes, in bytes.
 pub(crate) type PendingMemory = Arc<AtomicUsize>;
 
-/// The time until which an index throttles writers, in milliseconds on the monotonic clock.
-pub(crate) type ThrottleDeadline = Arc<AtomicU64>;
-
 /// A shared handle to the set of changed keys that one search index still has to process. Handles
 /// are compared by identity.
 #[derive(Clone)]
@@ -41,20 +38,16 @@ struct Unread {
     schema: Arc<Schema>,
     pending: Mutex<PendingKeys>,
     scan: Mutex<ScanProgress>,
-    throttle: ThrottleDeadline,
+    pacer: Arc<WritePacer>,
 }
 
 impl IndexInbox {
-    pub fn new(
-        schema: Arc<Schema>,
-        pending: PendingKeys,
-        throttle: ThrottleDeadline,
-    ) -> IndexInbox {
+    pub fn new(schema: Arc<Schema>, pending: PendingKeys, pacer: Arc<WritePacer>) -> IndexInbox {
         IndexInbox(Arc::new(Unread {
             schema,
             pending: Mutex::new(pending),
             scan: Mutex::default(),
-            throttle,
+            pacer,
         }))
     }
 
@@ -71,9 +64,8 @@ impl IndexInbox {
         prefixes.into_iter()
     }
 
-    /// Returns the monotonic time until which writes to the index's keys are throttled.
-    pub fn throttle_deadline(&self) -> Duration {
-        Duration::from_millis(self.0.throttle.load(Relaxed))
+    pub fn pacer(&self) -> &WritePacer {
+        &self.0.pacer
     }
 
     /// Locks the pending keys. Hold the lock only briefly, because it blocks writers.

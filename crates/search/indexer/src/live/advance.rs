@@ -16,6 +16,7 @@ use crate::document_snapshot::DocumentSnapshot;
 use crate::error::{IndexerError, Result};
 use crate::key_memory::KeyMemoryMeter;
 use crate::supervisor::IndexingContext;
+use crate::usage::is_memory_scarce;
 
 /// Maximum number of failed keys that are logged for each kind of failure, until the index is next
 /// rebuilt.
@@ -110,7 +111,7 @@ impl LiveIndex {
     }
 
     /// Indexes `keys` together with a batch of pending keys. `most` is the maximum size of that
-    /// batch. On error, the unprocessed keys are marked as pending.
+    /// batch. Any keys that remain unprocessed are marked as pending.
     fn read_pending<'m>(
         &self,
         state: &mut State,
@@ -160,14 +161,21 @@ impl LiveIndex {
                 if matches!(state.phase, Phase::Following) {
                     self.usage.record_backlog(keys.len().max(self.inbox.lock().len()), start);
                 }
-                // Reclaim deleted vectors first. Otherwise, replacing vectors faster than the graph
-                // is repaired would double the graph's memory usage.
+                // Replacing vectors faster than the graph is repaired can double its memory usage,
+                // so a background step leaves the remaining keys for later. A search accepts the
+                // growth instead of waiting, unless that could get the index evicted.
                 if state.recovery.is_graph_maintenance_enabled()
-                    && state.recovery.run_graph_operation(("repairing", &self.name), || {
-                        state.index.reclaim_vector_memory()
-                    })?
+                    && state.index.should_reclaim_vector_memory()
                 {
-                    continue;
+                    if most != usize::MAX {
+                        break;
+                    }
+                    if is_memory_scarce(self.usage.total_memory(), supervisor.memory_limit()) {
+                        state.recovery.run_graph_operation(("repairing", &self.name), || {
+                            state.index.maintain_graphs()
+                        })?;
+                        continue;
+                    }
                 }
                 self.read_key(state, &moment, (key, &names), supervisor.memory_limit())?;
                 self.enforce_memory_limit(state, supervisor)?;

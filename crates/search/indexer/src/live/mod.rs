@@ -17,6 +17,7 @@
 
 mod advance;
 mod file_budget;
+mod graphs;
 mod recovery;
 mod saved;
 mod segments;
@@ -27,17 +28,18 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use aryavarth::{Error, Keyspace, KeyspaceNumber};
+use aryavarth_base::clock;
 use aryavarth_base::containment::contain_panic;
 use aryavarth_query::{IndexDefinition, Schema, SearchError};
 use aryavarth_resp::OwnedRequest;
 use aryavarth_search_index::{Index, SavedGraphs};
-use parking_lot::{RwLock, RwLockReadGuard, RwLockUpgradableReadGuard, RwLockWriteGuard};
+use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockUpgradableReadGuard, RwLockWriteGuard};
 
 pub(crate) use self::file_budget::{exceeded_file_limit, file_limit};
 use self::recovery::PanicRecovery;
 pub(crate) use self::saved::{CheckpointCaptureOutcome, IndexCheckpoint};
 use self::segments::ActivityTimestamps;
-use crate::changes::{ChangeRouter, IndexInbox, KEYS_PER_STEP, PendingKeys, ScanProgress};
+use crate::changes::{ChangeRouter, IndexInbox, PendingKeys, ScanProgress};
 use crate::document_snapshot::DocumentSnapshot;
 use crate::error::{IndexerError, Result};
 use crate::key_memory::KeyMemoryMeter;
@@ -64,6 +66,8 @@ pub struct LiveIndex {
     changes: Arc<ChangeRouter>,
     storage: Arc<Storage>,
     state: RwLock<State>,
+    /// Held while a vector graph is being serialized, which pauses graph maintenance.
+    serializing: Mutex<()>,
     /// The number of searches that are waiting to lock `state`.
     waiting: AtomicUsize,
     /// The progress of the initial scan as a percentage, which is 100 once it has finished.
@@ -147,7 +151,7 @@ impl LiveIndex {
         let index = Index::new(Arc::clone(&schema), &SavedGraphs::new());
         let mut pending = PendingKeys::new(KeyspaceNumber::DEFAULT, usage.pending_memory());
         pending.has_gap = true;
-        let inbox = IndexInbox::new(Arc::clone(&schema), pending, usage.throttle_deadline());
+        let inbox = IndexInbox::new(Arc::clone(&schema), pending, Arc::clone(&usage.pacer));
         changes.subscribe(&inbox);
         LiveIndex {
             name,
@@ -164,6 +168,7 @@ impl LiveIndex {
                 logged: Default::default(),
             }),
             usage,
+            serializing: Mutex::new(()),
             waiting: AtomicUsize::new(0),
             percent: AtomicUsize::new(0),
             is_too_large: AtomicBool::new(false),
@@ -186,6 +191,11 @@ impl LiveIndex {
             is_too_large,
             has_failed,
         }
+    }
+
+    /// Returns whether `definition` results from adding fields to this index.
+    pub(crate) fn is_extended_by(&self, definition: &IndexDefinition) -> bool {
+        self.name == definition.name && definition.extends(self.words.args(), &self.schema)
     }
 
     /// Returns whether any search is waiting for the index lock.
@@ -215,8 +225,12 @@ impl LiveIndex {
     }
 
     fn catch_up<'m>(&self, supervisor: &dyn IndexingContext<'m>) -> Result<IndexReadGuard<'_, 'm>> {
-        let state = self.wait_for(supervisor, || self.state.try_read_for(CHECK_INTERVAL))?;
-        if matches!(state.phase, Phase::Following) {
+        // Skip the read lock if keys are pending, because each lock may wait for a background step.
+        let has_pending = self.inbox.lock().len() > 0;
+        if !has_pending
+            && let state = self.wait_for(supervisor, || self.state.try_read_for(CHECK_INTERVAL))?
+            && matches!(state.phase, Phase::Following)
+        {
             let moment = supervisor.moment()?;
             // Errors can be ignored on this fast path, because the slow path below encounters them
             // again.
@@ -232,7 +246,6 @@ impl LiveIndex {
                 return Ok(IndexReadGuard { state, moment });
             }
         }
-        drop(state);
         loop {
             let mut state =
                 self.wait_for(supervisor, || self.state.try_write_for(CHECK_INTERVAL))?;
@@ -281,6 +294,10 @@ impl LiveIndex {
     /// Performs one step of background indexing. Returns whether there was any work to do.
     pub(crate) fn run_indexing_step(&self, context: &dyn IndexingContext<'_>) -> Result<bool> {
         let Some(state) = self.state.try_read_for(LOCK_TIMEOUT) else { return Ok(true) };
+        if let Some(plan) = state.index.plan_flush() {
+            drop(state);
+            return self.flush_sealed_buffer(plan, context).map(|()| true);
+        }
         let now = || context.data().now().0;
         let is_behind = match state.phase {
             Phase::TooLarge(limit) => limit != context.memory_limit(),
@@ -297,29 +314,32 @@ impl LiveIndex {
             return Ok(false);
         }
         drop(state);
-        let Some(mut state) = self.state.try_write_for(LOCK_TIMEOUT) else { return Ok(true) };
+        let start = clock::monotonic_now();
+        let Some(state) = self.state.try_write_for(LOCK_TIMEOUT) else { return Ok(true) };
+        self.run_locked_step(state, context, is_behind, start).map(|()| true)
+    }
+
+    /// Indexes a few keys if the index `is_behind`, works briefly on its graphs, and then hands the
+    /// lock to any waiting search. `start` is when the caller began to wait for the lock.
+    fn run_locked_step(
+        &self,
+        mut state: RwLockWriteGuard<'_, State>,
+        context: &dyn IndexingContext<'_>,
+        is_behind: bool,
+        start: Duration,
+    ) -> Result<()> {
         let advanced = if is_behind {
-            self.index_next_batch(&mut state, context, KEYS_PER_STEP)
+            self.index_next_batch(&mut state, context, self.usage.keys_per_step(start))
         } else {
             Ok(None)
         };
         // Work on the vector graphs even if keys are still waiting to be indexed. Otherwise, the
         // graphs would never be built under a constant write load.
-        match advanced.and_then(|_| self.work_on_graphs(&mut state)) {
+        match advanced.and_then(|_| self.work_on_graphs(&mut state, start)) {
             Err(IndexerError::Panicked(_)) => self.discard(&mut state),
             outcome => outcome?,
         }
         RwLockWriteGuard::unlock_fair(state);
-        Ok(true)
-    }
-
-    fn work_on_graphs(&self, State { index, phase, recovery, .. }: &mut State) -> Result<()> {
-        if matches!(phase, Phase::Following)
-            && recovery.is_graph_maintenance_enabled()
-            && index.needs_graph_maintenance()
-        {
-            recovery.run_graph_operation(("linking", &self.name), || index.maintain_graphs())?;
-        }
         Ok(())
     }
 

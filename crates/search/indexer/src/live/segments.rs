@@ -7,11 +7,14 @@ use aryavarth::disk::return_free_memory;
 use aryavarth_base::clock;
 use aryavarth_base::containment::contain_panic;
 use aryavarth_postings::{Segment, SegmentDestination};
-use aryavarth_search_index::MergeMode;
+use aryavarth_query::SearchError;
+use aryavarth_search_index::{MergeMode, PlannedFlush};
+use parking_lot::RwLockWriteGuard;
 
-use super::{LOCK_TIMEOUT, LiveIndex, SAVE_TIMEOUT, State};
-use crate::error::Result;
+use super::{LOCK_TIMEOUT, LiveIndex, Phase, SAVE_TIMEOUT, State};
+use crate::error::{IndexerError, Result};
 use crate::supervisor::IndexingContext;
+use crate::usage::is_memory_scarce;
 
 /// Maximum number of documents in the write buffer, which bounds how many must be reindexed after a
 /// restart.
@@ -80,26 +83,97 @@ impl LiveIndex {
         state.index.buffer_memory() > most || state.index.buffered_document_count() >= MAX_BUFFERED
     }
 
-    /// Flushes the write buffer if a flush is due, and then [updates](LiveIndex::count_memory) the
-    /// index's recorded memory usage.
+    /// Seals the write buffer for the background thread if a flush is due, and then
+    /// [updates](LiveIndex::count_memory) the index's recorded memory usage.
+    ///
+    /// The flush happens immediately, under the lock, if the index is not searchable yet, if memory
+    /// is scarce, or if a second buffer has filled up before the first was written.
     pub(super) fn enforce_memory_limit(
         &self,
         state: &mut State,
         supervisor: &dyn IndexingContext<'_>,
     ) -> Result<()> {
-        if self.is_flush_due(state, supervisor) {
+        let is_due = self.is_flush_due(state, supervisor);
+        let is_scarce = || {
+            let others = self.usage.total_memory().saturating_sub(self.usage.memory_usage());
+            is_memory_scarce(others + state.index.memory_usage(), supervisor.memory_limit())
+        };
+        let is_urgent = match state.index.has_sealed_buffer() {
+            true => is_due || is_scarce(),
+            false => is_due && (!matches!(state.phase, Phase::Following) || is_scarce()),
+        };
+        if is_urgent {
+            self.storage.record_change();
             let name = self.name.escape_ascii();
             let freed = state.index.buffer_memory();
             contain_panic(format_args!("flush of {name}"), || {
-                self.storage.flush(&mut state.index)
+                self.storage.flush(|to| state.index.flush(to))
             })??;
             state.activity.last_flush = clock::monotonic_now();
             if freed > RELEASE_MEMORY_THRESHOLD && state.activity.is_idle() {
                 return_free_memory();
             }
             self.enforce_file_limit(state, supervisor)?;
+        } else if is_due {
+            state.index.seal_buffer();
         }
         self.count_memory(state, supervisor.memory_limit())
+    }
+
+    /// Writes the sealed buffer to a segment concurrently with searches and updates.
+    pub(super) fn flush_sealed_buffer(
+        &self,
+        plan: PlannedFlush,
+        supervisor: &dyn IndexingContext<'_>,
+    ) -> Result<()> {
+        let name = self.name.escape_ascii();
+        let written = contain_panic(format_args!("flush of {name}"), || {
+            self.storage.flush(|to| plan.write(to))
+        });
+        // Give up if a slow search holds the lock, because other indexes need this thread. The
+        // flush is then repeated later.
+        let deadline = clock::monotonic_now() + 2 * SAVE_TIMEOUT;
+        let mut state = self.lock_with_backoff(supervisor, deadline)?;
+        let finished = written.and_then(|segment| {
+            contain_panic(format_args!("end of a flush of {name}"), || {
+                segment.map(|it| state.index.finish_flush(&plan, it))
+            })
+        });
+        finished.inspect_err(|_| self.discard(&mut state))??;
+        state.activity.last_flush = clock::monotonic_now();
+        let freed = self.usage.memory_usage().saturating_sub(state.index.memory_usage());
+        match self.enforce_file_limit(&mut state, supervisor) {
+            Err(IndexerError::Panicked(_)) => self.discard(&mut state),
+            outcome => outcome?,
+        }
+        let is_idle = state.activity.is_idle();
+        // Unlock first, because dropping the plan frees the buffer, which is slow.
+        drop(state);
+        drop(plan);
+        self.storage.record_change();
+        if freed > RELEASE_MEMORY_THRESHOLD && is_idle {
+            return_free_memory();
+        }
+        Ok(())
+    }
+
+    /// Acquires the write lock, or fails once `deadline` has passed. The first attempts are short,
+    /// because new searches are blocked for as long as this thread waits for the lock.
+    fn lock_with_backoff(
+        &self,
+        supervisor: &dyn IndexingContext<'_>,
+        deadline: Duration,
+    ) -> Result<RwLockWriteGuard<'_, State>> {
+        let mut timeout = LOCK_TIMEOUT;
+        while clock::monotonic_now() < deadline {
+            if let Some(state) = self.state.try_write_for(timeout) {
+                return Ok(state);
+            }
+            supervisor.check()?;
+            std::thread::sleep(timeout);
+            timeout = SAVE_TIMEOUT.min(2 * timeout);
+        }
+        Err(SearchError::Timeout.into())
     }
 
     /// Returns the index's segments, or an empty list if the index is locked for writing.
@@ -140,17 +214,8 @@ impl LiveIndex {
             let merged = plan.write(to, &|| supervisor.data().shutdown_signal().is_requested())?;
             merged.iter().try_for_each(Segment::sync).map(|()| merged)
         });
-        // Start with a short timeout for the write lock, because new searches are blocked for as
-        // long as this thread waits for it.
-        let mut timeout = LOCK_TIMEOUT;
-        let mut state = loop {
-            supervisor.check()?;
-            match self.state.try_write_for(timeout) {
-                Some(state) => break state,
-                None => std::thread::sleep(timeout),
-            }
-            timeout = SAVE_TIMEOUT.min(2 * timeout);
-        };
+        supervisor.check()?;
+        let mut state = self.lock_with_backoff(supervisor, Duration::MAX)?;
         let finished = written.and_then(|merged| {
             contain_panic(format_args!("end of a merge of {name}"), || {
                 merged.map(|it| state.index.finish_merge(&plan, it))

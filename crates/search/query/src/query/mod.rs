@@ -113,6 +113,20 @@ impl Query {
 
 impl Node {
     pub const NOTHING: Node = Node::Or(Vec::new());
+
+    /// Returns the highest number of any field that this condition searches.
+    pub(crate) fn last_field(&self) -> Option<FieldNumber> {
+        match self {
+            Node::All => None,
+            Node::And(nodes, _) | Node::Or(nodes) => {
+                nodes.iter().filter_map(Node::last_field).max()
+            }
+            Node::Not(node) | Node::Optional(node) | Node::Weighted(_, node) => node.last_field(),
+            Node::Term(fields, _) => fields.iter().copied().max(),
+            Node::Range(field, _) | Node::Circle(field, ..) | Node::Missing(field) => Some(*field),
+            Node::Similar(to) => Some(to.field),
+        }
+    }
 }
 
 impl ProximityConstraint {

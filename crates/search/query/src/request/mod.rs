@@ -156,6 +156,30 @@ impl ParsedSearch {
         names
     }
 
+    /// Returns how many of the schema's fields, counted from the first, an index must contain to
+    /// answer this request.
+    pub fn needed_field_count(&self) -> usize {
+        let sort = match &self.kind {
+            SearchKind::Search(listing) => listing.sort.as_ref().map(|(origin, _)| origin),
+            SearchKind::Aggregate(_) => None,
+        };
+        let origins = self.outputs.iter().map(|(_, origin)| origin).chain(sort);
+        let values = origins.filter_map(|origin| match origin {
+            ValueOrigin::Column(field) => Some(*field),
+            ValueOrigin::Range(to) => Some(to.field),
+            // The index may substitute a field's sort key for its stored value.
+            ValueOrigin::Stored(selector) if selector.is_sortable => {
+                self.schema.fields.iter().position(|it| Arc::ptr_eq(&it.selector, selector))
+            }
+            ValueOrigin::Stored(_)
+            | ValueOrigin::Key
+            | ValueOrigin::Score
+            | ValueOrigin::Nearest => None,
+        });
+        let nearest = self.query.nearest.as_ref().map(|nearest| nearest.to.field);
+        values.chain(nearest).chain(self.query.filter.last_field()).max().map_or(0, |last| last + 1)
+    }
+
     /// Merges [partial results](SlotCoverage::Slots), which together must cover each slot exactly
     /// once, into the final results.
     ///

@@ -22,22 +22,29 @@ impl Index {
         self.vectors.values().any(VectorIndex::needs_maintenance)
     }
 
-    /// Performs about a millisecond of pending maintenance on one vector graph.
+    /// Performs about a millisecond of pending maintenance on the graph that needs it most.
     pub fn maintain_graphs(&mut self) {
         self.vectors
             .values_mut()
-            .find(|it| it.needs_maintenance())
+            .filter(|it| it.needs_maintenance())
+            .max_by_key(|it| (it.should_reclaim_memory(), it.maintenance_backlog()))
             .map(VectorIndex::run_maintenance_step);
     }
 
-    /// Performs about a millisecond of maintenance on a graph in which deleted vectors use a lot of
-    /// memory. Returns whether there was such a graph.
-    pub fn reclaim_vector_memory(&mut self) -> bool {
-        self.vectors
-            .values_mut()
-            .find(|it| it.should_reclaim_memory())
-            .map(VectorIndex::run_maintenance_step)
-            .is_some()
+    /// Returns whether deleted vectors use a lot of memory that graph maintenance would free.
+    pub fn should_reclaim_vector_memory(&self) -> bool {
+        self.vectors.values().any(VectorIndex::should_reclaim_memory)
+    }
+
+    /// Returns the number of vectors that are waiting to be linked into a graph or unlinked from
+    /// it.
+    pub fn graph_backlog(&self) -> usize {
+        self.vectors.values().map(VectorIndex::maintenance_backlog).sum()
+    }
+
+    /// Returns whether the backlog of any graph costs significant memory or search time.
+    pub fn is_graph_maintenance_lagging(&self) -> bool {
+        self.vectors.values().any(VectorIndex::is_maintenance_lagging)
     }
 
     /// Returns a counter that increases whenever a vector graph changes.
@@ -57,7 +64,7 @@ impl Index {
         self.vectors.iter().map(|(field, vectors)| (&*self.schema.fields[*field].name, vectors))
     }
 
-    pub(crate) fn vector_index_for_field(&self, field: FieldNumber) -> Option<&VectorIndex> {
+    pub fn vector_index_for_field(&self, field: FieldNumber) -> Option<&VectorIndex> {
         self.vectors.get(&field)
     }
 }

@@ -47,7 +47,7 @@ impl Index {
         }
         old.into_iter().for_each(|old| self.remove_vectors(old));
         if self.current.range_cardinality(self.layers.buffer().document_range()) == 0 {
-            self.layers.replace_buffer(None);
+            self.layers.clear_buffer();
         }
         Ok(if self.failed.len() > failed { IndexingOutcome::Failed } else { IndexingOutcome::Done })
     }

@@ -1,15 +1,30 @@
-//! Flushes the buffer to a segment, and merges segments. A merge needs access to the index only
-//! when it is planned and when it is finished.
+//! Flushes the buffer to a segment, and merges segments. Both need access to the index only when
+//! they are planned and when they are finished, so searches and updates can continue in between.
 
 use std::ops::Range;
 use std::sync::Arc;
 
-use aryavarth_postings::{Layer, Result, Segment, SegmentDestination, SegmentMerger};
+use aryavarth_postings::{Buffer, Layer, Result, Segment, SegmentDestination, SegmentMerger};
 use roaring::RoaringBitmap;
 
 use super::Index;
 use super::merge_policy::{self, MergeMode, SegmentSize};
 use crate::terms::stem_link_target;
+
+/// A sealed write buffer that is about to be written to a segment.
+pub struct PlannedFlush {
+    buffer: Arc<Buffer>,
+    /// The documents that were already obsolete when the flush was planned. They are numbered from
+    /// the start of the buffer, because a concurrent merge may renumber the index.
+    dropped: RoaringBitmap,
+}
+
+impl PlannedFlush {
+    /// Writes the segment. Returns `None` if no live documents remain.
+    pub fn write(&self, to: SegmentDestination<'_>) -> Result<Option<Segment>> {
+        write(&[Layer::from_buffer(&self.buffer, 0)], &self.dropped, to, &|| false)
+    }
+}
 
 /// A run of adjacent segments that has been selected for merging.
 pub struct PlannedMerge {
@@ -55,13 +70,46 @@ impl Index {
         self.layers.buffer().document_range().len()
     }
 
-    /// Writes the buffered documents to a new segment. If this fails, the index is left unchanged.
+    /// Writes all buffered documents, whether sealed or not, to a new segment in a single step. If
+    /// this fails, the index is left unchanged.
     pub fn flush(&mut self, destination: SegmentDestination<'_>) -> Result<()> {
-        let dropped = self.outdated(self.layers.buffer().document_range());
-        let segment = write(&[self.layers.buffer()], &dropped, destination, &|| false)?;
-        self.layers.replace_buffer(segment);
+        let dropped = self.outdated(self.layers.unflushed_documents());
+        let buffers = Vec::from_iter(self.layers.iter_oldest_first().skip(self.segments().len()));
+        let segment = write(&buffers, &dropped, destination, &|| false)?;
+        self.layers.clear_buffer();
+        self.layers.replace_sealed_buffer(segment);
         self.renumber(&dropped);
         Ok(())
+    }
+
+    /// Sets the write buffer aside for [`plan_flush`](Index::plan_flush), unless an earlier buffer
+    /// is still sealed. Its documents remain searchable.
+    pub fn seal_buffer(&mut self) {
+        self.layers.seal_buffer();
+    }
+
+    pub fn has_sealed_buffer(&self) -> bool {
+        self.layers.sealed_buffer().is_some()
+    }
+
+    /// Plans the flush of the sealed buffer, if there is one.
+    pub fn plan_flush(&self) -> Option<PlannedFlush> {
+        let buffer = Arc::clone(self.layers.sealed_buffer()?);
+        let base = self.layers.unflushed_documents().start;
+        let dropped =
+            (0..buffer.document_count()).filter(|it| !self.current.contains(base + it)).collect();
+        Some(PlannedFlush { buffer, dropped })
+    }
+
+    /// Replaces the sealed buffer with its segment. Does nothing if the buffer has been flushed
+    /// since the plan was made.
+    pub fn finish_flush(&mut self, plan: &PlannedFlush, segment: Option<Segment>) {
+        if self.layers.sealed_buffer().is_some_and(|it| Arc::ptr_eq(it, &plan.buffer)) {
+            let base = self.layers.unflushed_documents().start;
+            let dropped: RoaringBitmap = plan.dropped.iter().map(|it| base + it).collect();
+            self.layers.replace_sealed_buffer(segment);
+            self.renumber(&dropped);
+        }
     }
 
     /// Plans the next merge, if one is due, limiting its output to about `most_bytes`. A merge may

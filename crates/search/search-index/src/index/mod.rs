@@ -35,7 +35,7 @@ use roaring::RoaringBitmap;
 pub use self::graphs::SavedGraphs;
 pub use self::insert::IndexingOutcome;
 use self::layers::Layers;
-pub use self::merge::PlannedMerge;
+pub use self::merge::{PlannedFlush, PlannedMerge};
 pub use self::merge_policy::MergeMode;
 pub use self::saved::SavedIndex;
 use crate::columns::{DocumentMetadata, KEYS, METADATA_COLUMN};
@@ -187,7 +187,8 @@ impl Index {
     pub fn memory_usage(&self) -> usize {
         let segments = self.segments().iter().map(|segment| segment.memory_usage());
         let vectors = self.vectors.values().map(VectorIndex::memory_usage);
-        self.buffer_memory() + self.bitmap_memory() + segments.chain(vectors).sum::<usize>()
+        let buffers = self.buffer_memory() + self.layers.sealed_memory();
+        buffers + self.bitmap_memory() + segments.chain(vectors).sum::<usize>()
     }
 
     /// Returns the memory used by the write buffer, in bytes. A [flush](Index::flush) releases this

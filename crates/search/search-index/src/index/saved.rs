@@ -35,7 +35,7 @@ impl Index {
         let Some(segments) = names.collect::<Option<_>>().filter(|_| self.is_savable) else {
             return Ok(None);
         };
-        let buffered = self.layers.buffer().document_range();
+        let buffered = self.layers.unflushed_documents();
         let mut summary = self.summary.clone();
         let mut sets = Vec::new();
         for document in self.indexed.range(buffered.clone()) {

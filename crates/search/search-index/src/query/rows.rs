@@ -44,7 +44,8 @@ struct Run<'r> {
 }
 
 impl Index {
-    /// Executes a request that was parsed with this index's schema.
+    /// Executes a request that was parsed with this index's schema, or with an extension of it if
+    /// the request [needs](ParsedSearch::needed_field_count) none of the added fields.
     ///
     /// # Errors
     /// Fails if `host` aborts the search, an aggregation expression cannot be evaluated, or a

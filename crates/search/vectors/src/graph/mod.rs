@@ -20,6 +20,7 @@ use roaring::RoaringBitmap;
 use crate::GraphOptions;
 use crate::code::Quantizer;
 use crate::nodes::Nodes;
+pub use saved::{GraphSerializer, SerializationStep};
 use store::{GraphNodeState, Store};
 use work::DeletionSweep;
 

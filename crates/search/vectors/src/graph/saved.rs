@@ -4,8 +4,6 @@
 //! fingerprint (8 bytes), its edge count (1 byte) and its edge targets (4 bytes each). An 8-byte
 //! checksum comes last, and its seed covers the format version and the index configuration.
 
-use std::io::{self, Write};
-
 use roaring::RoaringBitmap;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_64_with_seed};
 
@@ -15,6 +13,29 @@ use super::work::DeletionSweep;
 
 const VERSION: usize = 1;
 const MIN_NODE_BYTES: usize = 9;
+/// Number of nodes that one step of a serialization visits.
+const NODES_PER_STEP: usize = 1024;
+
+/// The progress of a graph that is being serialized in steps, between which vectors may be added
+/// and removed.
+pub struct GraphSerializer {
+    /// The number of each node in the output, where the saved nodes are numbered contiguously.
+    numbers: Vec<Option<u32>>,
+    next: usize,
+    /// The graph's change count when the serialization began.
+    changes: u64,
+    checksum: Xxh3,
+}
+
+/// The outcome of one step of serializing a graph.
+pub enum SerializationStep {
+    /// More output follows. The serializer must be passed to the next step.
+    Partial(Box<GraphSerializer>),
+    /// The output is complete.
+    Complete,
+    /// The edges have changed since the first step, so the output must be discarded.
+    Invalidated,
+}
 
 fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     let (first, rest) = bytes.split_first_chunk()?;
@@ -23,10 +44,9 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
 }
 
 impl Graph {
-    pub fn save(&self, output: &mut dyn Write) -> io::Result<()> {
+    fn begin_saving(&self, output: &mut Vec<u8>) -> Box<GraphSerializer> {
         let store = self.store();
         let mut count = 0u32;
-        // Renumber the nodes that are saved, so that their numbers are contiguous.
         let numbers: Vec<Option<u32>> = (0..store.nodes.slot_count())
             .map(|node| {
                 (store.is_traversable(node) || store.states[node] == GraphNodeState::Unclaimed)
@@ -36,22 +56,41 @@ impl Graph {
                     })
             })
             .collect();
-        let mut checksum = Xxh3::with_seed(self.seed());
-        let mut write = |bytes: &[u8]| {
-            checksum.update(bytes);
-            output.write_all(bytes)
-        };
-        write(&count.to_le_bytes())?;
-        let mut targets = Vec::new();
-        for node in (0..store.nodes.slot_count()).filter(|&node| numbers[node as usize].is_some()) {
-            let saved =
-                store.edges.out_neighbors(node).filter_map(|target| numbers[target as usize]);
-            targets.splice(.., saved.map(u32::to_le_bytes));
-            write(&store.nodes.fingerprints[node].to_le_bytes())?;
-            write(&[targets.len() as u8])?;
-            write(targets.as_flattened())?;
+        output.extend(count.to_le_bytes());
+        let checksum = Xxh3::with_seed(self.seed());
+        Box::new(GraphSerializer { numbers, next: 0, changes: self.changes, checksum })
+    }
+
+    pub fn save_step(
+        &self,
+        progress: Option<Box<GraphSerializer>>,
+        output: &mut Vec<u8>,
+    ) -> SerializationStep {
+        let store = self.store();
+        let start = output.len();
+        let mut progress = progress.unwrap_or_else(|| self.begin_saving(output));
+        let slots = progress.numbers.len();
+        if progress.changes != self.changes || slots > store.nodes.slot_count() as usize {
+            return SerializationStep::Invalidated;
         }
-        output.write_all(&checksum.digest().to_le_bytes())
+        let end = slots.min(progress.next + NODES_PER_STEP);
+        let number = |node: u32| progress.numbers.get(node as usize).copied().flatten();
+        let mut targets: Vec<[u8; 4]> = Vec::new();
+        for node in (progress.next as u32..end as u32).filter(|&node| number(node).is_some()) {
+            targets.clear();
+            targets
+                .extend(store.edges.out_neighbors(node).filter_map(number).map(u32::to_le_bytes));
+            output.extend(store.nodes.fingerprints[node].to_le_bytes());
+            output.push(targets.len() as u8);
+            output.extend_from_slice(targets.as_flattened());
+        }
+        progress.next = end;
+        progress.checksum.update(&output[start..]);
+        if end < slots {
+            return SerializationStep::Partial(progress);
+        }
+        output.extend(progress.checksum.digest().to_le_bytes());
+        SerializationStep::Complete
     }
 
     /// Loads saved nodes into an empty graph. Each node is matched with its vector when that vector

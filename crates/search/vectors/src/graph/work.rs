@@ -56,6 +56,15 @@ impl Graph {
             && self.needs_maintenance()
     }
 
+    pub fn backlog(&self) -> usize {
+        (self.unlinked.len() + self.removed.len()) as usize
+    }
+
+    pub fn is_lagging(&self) -> bool {
+        self.should_reclaim_memory()
+            || self.unlinked_node_count() > self.nodes().coder.comparisons_per_millisecond() / 2
+    }
+
     pub fn run_maintenance_step(&mut self) {
         if !self.needs_maintenance() {
             return;
@@ -101,7 +110,20 @@ impl Graph {
         !self.removed.is_empty() && self.removed.len() == self.passable.len()
     }
 
+    /// Returns whether linking must pause until deleted nodes have been freed. A replaced vector
+    /// leaves a deleted node behind only if it was linked, so the pause bounds the graph's memory
+    /// at any write rate.
+    fn is_mostly_deleted(&self) -> bool {
+        let nodes = self.nodes();
+        let deleted = nodes.slot_count() as usize - nodes.vector_count() - nodes.free_slot_count();
+        deleted > FEWEST_DEAD.max(nodes.vector_count())
+            && (!self.removed.is_empty() || self.sweep.is_some())
+    }
+
     fn link_next(&mut self) -> bool {
+        if self.is_mostly_deleted() {
+            return false;
+        }
         let Some(node) = self.unlinked.min().filter(|_| !self.is_obsolete()) else { return false };
         self.unlinked.remove(node);
         self.link(node);

@@ -158,6 +158,7 @@ impl SearchRequest {
         };
         let request = contain_panic("query", parse)?.map_err(command_error)?;
         let running = running.with_timeout(request.timeout);
+        running.declare_query(request.needed_field_count());
         Ok((request, running))
     }
 
@@ -212,6 +213,7 @@ impl SearchRequest {
         else {
             return running.document_keys(&server.search, &self.definition, part);
         };
+        running.declare_query(self.definition.schema.find_field(field).map_or(0, |it| it + 1));
         running.with_index(&server.search, &self.definition, |index, host| {
             index.distinct_tags(field, part, host)
         })

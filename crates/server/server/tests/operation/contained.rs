@@ -8,6 +8,7 @@ use aryavarth_testkit::{Connection, Reply, TestServer, eventually, quick_or_full
 
 use super::search::{
     assert_error, first_index_stat, is_graph_complete, run, run_command, run_pipeline,
+    vector_writes,
 };
 
 const INTERNAL: &str = "internal error";
@@ -275,6 +276,24 @@ fn an_index_whose_graph_panics_is_searched_without_it() {
         run_command(&mut it.client, "FT.SEARCH i *=>[KNN\t1\t@v\t$v] NOCONTENT PARAMS 2 v y");
     assert_eq!(nearest, Reply::Array(vec![Reply::Integer(1), Reply::Bulk(b"b".into())]));
     assert_eq!(it.count_in_log("rebuilding"), 2);
+}
+
+/// The planted panic would reveal a search that repairs the graph.
+#[test]
+fn a_search_finds_replaced_vectors_without_repairing_the_graph() {
+    let mut it = Planted::start();
+    it.plant("repairing graphs");
+    let mut vector_write = vector_writes();
+    run(&mut it.client, &VECTORS.replace("DIM 1", "DIM 64"));
+    run_pipeline(&mut it.client, (0..400).map(&mut vector_write));
+    eventually("the graph is incomplete", || is_graph_complete(&mut it.client));
+    let writes = Vec::from_iter((0..400).map(&mut vector_write));
+    run_pipeline(&mut it.client, writes.iter().cloned());
+    let (_, vector) = writes[99].rsplit_once(' ').unwrap();
+    let search = format!("FT.SEARCH i *=>[KNN\t1\t@v\t$v] NOCONTENT PARAMS 2 v {vector}");
+    let nearest = run_command(&mut it.client, &search);
+    assert_eq!(nearest, Reply::Array(vec![Reply::Integer(1), Reply::Bulk(b"99".into())]));
+    assert_eq!(it.count_in_log("rebuilding"), 0);
 }
 
 #[test]

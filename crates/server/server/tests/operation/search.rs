@@ -43,7 +43,7 @@ pub fn is_graph_complete(client: &mut Connection) -> bool {
 }
 
 /// Returns a function that generates an `HSET` with a new random 64-byte vector for a given key.
-fn vector_writes() -> impl FnMut(usize) -> String {
+pub fn vector_writes() -> impl FnMut(usize) -> String {
     let mut rng = fastrand::Rng::with_seed(1);
     move |key| format!("HSET {key} v {}", (0..64).map(|_| rng.alphanumeric()).collect::<String>())
 }
@@ -68,6 +68,29 @@ fn replaced_vectors_do_not_double_the_memory() {
     let before = megabytes(client);
     run_pipeline(client, (0..1700).map(&mut vector_write));
     assert!(megabytes(client) < before * 1.1);
+}
+
+#[test]
+fn the_old_index_answers_until_an_added_field_is_indexed() {
+    let server = TestServer::new().set("durability", "os").start();
+    let client = &mut server.client();
+    let count = |client: &mut Connection, query: &str, expected: i64| {
+        let found = run_command(client, &format!("FT.SEARCH i {query} LIMIT 0 0"));
+        assert_eq!(found, Reply::Array(vec![Reply::Integer(expected)]), "{query}");
+    };
+    // The long texts make the second build much slower than the requests that run during it.
+    let text = String::from_iter((0..400).map(|word| format!("w{word},")));
+    run_pipeline(client, (0..1000).map(|key| format!("HSET {key} g old t {text}")));
+    run(client, "FT.CREATE i SCHEMA g TAG title TEXT");
+    count(client, "@g:{old}", 1000);
+    for line in ["FT.ALTER i SCHEMA ADD t TEXT", "HSET 1 g new", "DEL 2", "FT.TAGVALS i g"] {
+        run(client, line);
+    }
+    count(client, "@g:{old}", 998);
+    assert!(first_index_stat(client, "percent") < 100);
+    // A word without a field name also searches the new field, so it needs the new index.
+    count(client, "w7", 999);
+    count(client, "@g:{old}", 998);
 }
 
 #[test]
