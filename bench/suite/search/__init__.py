@@ -6,13 +6,13 @@ from typing import NamedTuple
 from corpus import VOCABULARY
 
 from ..servers import OURS, REDIS, new_table, with_log
-from . import growth, text
+from . import availability, growth, text
 
 SERVERS = {
     "aryavarth": replace(with_log(OURS, "everysec"), memory="no limit; files in the page cache"),
     "redis": replace(with_log(REDIS, "everysec"), name="Redis Stack", module="search_module"),
 }
-SECTIONS = (*text.SECTIONS, "indexes", "cluster")
+SECTIONS = (*text.SECTIONS, "availability", "indexes", "cluster")
 DOCUMENTS, WORDS = 200_000, 100
 
 
@@ -32,6 +32,8 @@ def measure(workspace, plan=None):
     table = new_table(workspace, plan.setups, about)
     if set(plan.sections) & set(text.SECTIONS):
         text.measure(workspace, plan, table)
+    if "availability" in plan.sections:
+        availability.measure(workspace, plan, table)
     if "indexes" in plan.sections:
         growth.many_indexes(workspace, plan, table)
     if "cluster" in plan.sections:
