@@ -18,7 +18,8 @@ use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::document::{Document, DocumentNodes, DocumentWriteKind};
 use aryavarth_types::json::tree::{
-    self, ChildValue, Container, ContainerKind, JsonPathSegment, LoadedContainerPart, NodeNumber,
+    self, ChildValue, Container, ContainerKind, JsonPathSegment, JsonProjection,
+    LoadedContainerPart, NodeNumber,
 };
 
 type Tree<'h, 'c, 's> = tree::Tree<DocumentNodes<'h, 'c, 's>>;
@@ -179,13 +180,9 @@ fn covered(
         {
             names.sort_unstable();
             names.dedup();
-            let mut text = Vec::new();
-            members(
-                tree,
-                container,
-                &mut names.into_iter().map(|it| (it, &Value::Null)),
-                &mut text,
-            )?;
+            let members =
+                names.into_iter().map(|it| (to_quoted_json_string(it), JsonProjection::Whole));
+            let text = project(tree, container, &JsonProjection::Members(members.collect()))?;
             Loaded { text, ..empty(container) }
         }
         // Load the whole object. If a partial load happened to include every member, it could be
@@ -205,9 +202,8 @@ fn needed(
 ) -> Result<Option<Loaded>, CommandError> {
     let length = container.length as usize;
     Ok(Some(match (needs, container.kind) {
-        (JsonLoadScope::Patch(Value::Object(patch)), ContainerKind::Object) => {
-            let mut text = Vec::new();
-            members(tree, container, &mut patch.iter().map(|(name, it)| (&**name, it)), &mut text)?;
+        (JsonLoadScope::Patch(patch @ Value::Object(_)), ContainerKind::Object) => {
+            let text = project(tree, container, &patched_members(patch))?;
             Loaded { text, excerpt: LoadedContainerPart::Sparse, omitted: 0 }
         }
         (JsonLoadScope::All | JsonLoadScope::Parent | JsonLoadScope::Patch(_), _) => {
@@ -261,28 +257,24 @@ fn items(
     Ok(Loaded { text, excerpt: LoadedContainerPart::Children(range.start as u64), omitted: 0 })
 }
 
-/// Appends to `text` a JSON object that contains only the members named in `patch`.
-fn members(
+fn project(
     tree: &mut Tree<'_, '_, '_>,
     object: &Container,
-    patch: &mut dyn Iterator<Item = (&str, &Value)>,
-    text: &mut Vec<u8>,
-) -> CommandResult {
-    text.push(b'{');
-    for (name, patch) in patch {
-        let name = to_quoted_json_string(name);
-        let Some(child) = tree.read_member(object, &name)? else { continue };
-        text.extend(name.iter().chain(b":"));
-        match (child, patch) {
-            (ChildValue::Long(inner), Value::Object(patch))
-                if inner.kind == ContainerKind::Object =>
-            {
-                members(tree, &inner, &mut patch.iter().map(|(name, it)| (&**name, it)), text)?;
-            }
-            (child, _) => tree.write_json(&child, text)?,
-        }
-        text.push(b',');
-    }
-    ContainerKind::Object.write_closing_delimiter(text);
-    Ok(())
+    projection: &JsonProjection,
+) -> Result<Vec<u8>, CommandError> {
+    let mut text = Vec::new();
+    tree.write_projection(&ChildValue::Long(*object), projection, &mut text)?;
+    Ok(text)
+}
+
+/// Returns a projection that selects the members named in a merge patch.
+fn patched_members(patch: &Value) -> JsonProjection {
+    let Value::Object(patch) = patch else { return JsonProjection::Whole };
+    let members = patch.iter().map(|(name, it)| {
+        let mut name = to_quoted_json_string(name);
+        // Release the serializer's spare capacity, because a patch can have very many members.
+        name.shrink_to_fit();
+        (name, patched_members(it))
+    });
+    JsonProjection::Members(members.collect())
 }

@@ -46,6 +46,25 @@ impl Path {
         })
     }
 
+    /// Returns how many leading and trailing items of an array the step at `step_index` depends on.
+    /// Removing the items between them does not change its matches. Returns `None` unless the step
+    /// is an index, a slice or a wildcard, or if the path needs the whole document.
+    pub fn required_array_ends(&self, step_index: usize) -> Option<(usize, usize)> {
+        let count = |index: i64| usize::try_from(index.unsigned_abs()).unwrap_or(usize::MAX);
+        Some(match *self.steps.get(step_index)? {
+            _ if step_index == 0 && references_root(&self.steps) => return None,
+            PathStep::Index(index) if index < 0 => (0, count(index)),
+            PathStep::Index(index) => (count(index).saturating_add(1), 0),
+            PathStep::Slice { start, end, .. } => match (start.unwrap_or(0), end) {
+                (0.., Some(end @ 0..)) => (count(end), 0),
+                (start @ ..0, None | Some(..0)) => (0, count(start)),
+                _ => (usize::MAX, 0),
+            },
+            PathStep::Children => (usize::MAX, 0),
+            _ => return None,
+        })
+    }
+
     /// Returns the remainder of the path, starting at `step`. The result is meant for an excerpt of
     /// the document that contains only the [children that this step can
     /// match](Path::candidate_children), so the step's indexes are adjusted accordingly. The

@@ -120,7 +120,7 @@ impl<N: JsonNodeSource> Tree<N> {
         self.append(text, into)
     }
 
-    fn append(&mut self, text: &[u8], into: &mut Vec<u8>) -> Result<(), N::Error> {
+    pub(super) fn append(&mut self, text: &[u8], into: &mut Vec<u8>) -> Result<(), N::Error> {
         // Bound the output, because malformed nodes could reference the same container many times.
         require_well_formed(into.len() + text.len() <= self.totals.length)?;
         if into.capacity() - into.len() < text.len() {
@@ -190,7 +190,7 @@ impl<N: JsonNodeSource> Tree<N> {
     }
 
     /// Calls `take` with the entries from `key` to the end of its leaf.
-    fn read_leaf<R>(
+    pub(super) fn read_leaf<R>(
         &mut self,
         mut number: NodeNumber,
         mut key: u64,

@@ -39,14 +39,21 @@ pub(super) fn split_member_name(text: &[u8]) -> Result<(&[u8], &[u8]), Malformed
 
 /// Splits an array's text into items, or an object's text into members.
 pub(super) fn split_children(text: &[u8]) -> Result<Vec<&[u8]>, MalformedNode> {
-    let mut rest = text.get(1..).ok_or(MalformedNode)?;
-    let mut children = Vec::new();
-    while rest.len() > 1 {
-        let length = child_length(rest).ok_or(MalformedNode)?;
-        children.push(&rest[..length]);
-        rest = &rest[length + 1..];
-    }
-    Ok(children)
+    if text.is_empty() { Err(MalformedNode) } else { children(text).collect() }
+}
+
+/// Iterates over the items of an array or the members of an object, and stops after an error.
+pub(super) fn children(text: &[u8]) -> impl Iterator<Item = Result<&[u8], MalformedNode>> {
+    let mut rest = text.get(1..).unwrap_or_default();
+    std::iter::from_fn(move || {
+        let text = std::mem::take(&mut rest);
+        if text.len() <= 1 {
+            return None;
+        }
+        let Some(length) = child_length(text) else { return Some(Err(MalformedNode)) };
+        rest = &text[length + 1..];
+        Some(Ok(&text[..length]))
+    })
 }
 
 pub(super) fn strip_quotes(text: &[u8]) -> Result<&[u8], MalformedNode> {
