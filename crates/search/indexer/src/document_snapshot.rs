@@ -1,6 +1,8 @@
 //! Reads documents from a consistent snapshot of the store, overlaid with the current transaction's
 //! uncommitted writes.
 
+mod json;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
@@ -14,8 +16,8 @@ use aryavarth_topology::Slot;
 use aryavarth_types::blocks::{self, InsertionOrder};
 use aryavarth_types::elements::{self, CollectionId, CollectionPart, ElementRef, PrimaryPartRange};
 use aryavarth_types::hash::Fields;
-use aryavarth_types::json::tree::{self, DocumentCounters};
-use aryavarth_types::json::{self, Json};
+use aryavarth_types::json::tree::DocumentCounters;
+use aryavarth_types::json::{Json, document_text};
 use aryavarth_types::types::{ModuleType, ValueType};
 
 use crate::changes::{ChangedItem, Key, schema_covers_key};
@@ -152,7 +154,8 @@ impl DocumentSnapshot<'_> {
             Found::SmallHash | Found::LargeHash(_) => KeyContent::Hash(gathered.fields),
             Found::Json(text) => KeyContent::Json(text),
             Found::LargeJson(id, totals) => {
-                KeyContent::Json(self.text(id, totals, &mut gathered)?)
+                let projection = wanted.json_projection();
+                KeyContent::Json(self.read_json_tree(id, totals, &projection, &mut gathered)?)
             }
         };
         let content = gathered.is_complete.then_some(content);
@@ -171,12 +174,8 @@ impl DocumentSnapshot<'_> {
         if !is_document(source, entry) {
             return Found::Other;
         }
-        if let Some(text) = json::document_text(entry.tag, entry.value) {
-            return Found::Json(if gathered.may_copy(text.len()) {
-                text.to_vec()
-            } else {
-                Vec::new()
-            });
+        if let Some(text) = document_text(entry.tag, entry.value) {
+            return Found::Json(json::copy_projection(text, &wanted.json_projection(), gathered));
         }
         if source == DocumentType::Json {
             let root = DocumentCounters::from_record(entry.tag, entry.value);
@@ -186,30 +185,11 @@ impl DocumentSnapshot<'_> {
             return Found::LargeHash(id);
         }
         for field in Fields::from_packed(entry.value, self.now) {
-            if !matches!(wanted, FieldSelection::Fields(names) if !names.contains(&field.name)) {
+            if wanted.includes_hash_field(field.name) {
                 gathered.add(field.name, field.value, field.deadline);
             }
         }
         Found::SmallHash
-    }
-
-    /// Reassembles the text of a large JSON document. Malformed nodes yield an empty string, which
-    /// is invalid JSON, so only this key fails rather than the whole index.
-    fn text(
-        &self,
-        id: CollectionId,
-        totals: DocumentCounters,
-        gathered: &mut Gathered<'_>,
-    ) -> Result<Vec<u8>> {
-        if !gathered.may_copy(tree::DocumentAssembler::required_memory(totals) + totals.length) {
-            return Ok(Vec::new());
-        }
-        let mut nodes = tree::DocumentAssembler::new(totals);
-        self.each_element(tree::DocumentAssembler::text_key_range(id), |node, _| {
-            nodes.add(node);
-            true
-        })?;
-        Ok(nodes.assemble_json().unwrap_or_default())
     }
 
     /// Reads the fields of a large hash, in the order of insertion if that is known.
@@ -237,7 +217,7 @@ impl DocumentSnapshot<'_> {
                 self.each_element(id.key_range(PrimaryPartRange::only(part)), &mut add)?;
                 continue;
             };
-            for key in names.iter().map(|name| id.named_element_key(part, name)) {
+            for key in names.iter().map(|name| id.named_element_key(part, &name.text)) {
                 let behind = [&key[..], &[0]].concat();
                 self.each_element(key..behind, &mut add)?;
             }

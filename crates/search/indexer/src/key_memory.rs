@@ -18,7 +18,8 @@ const KEY_MEMORY_DIVISOR: usize = 4;
 const MIN_KEY_LIMIT: usize = 4 << 20;
 /// Keys that need more than this many bytes of memory are indexed one at a time.
 const LARGE: usize = 2 << 20;
-/// Maximum size of a JSON document, or of the needed fields of a hash, in bytes.
+/// Maximum size of the copies made to read the needed parts of a JSON document or a hash, in
+/// bytes.
 const LARGEST_DOCUMENT: usize = 64 << 20;
 
 pub(crate) struct KeyMemoryMeter<'l> {

@@ -5,6 +5,7 @@ use std::cmp::Ordering;
 
 use crate::document::KeyContent;
 use crate::error::Result;
+use crate::selection::FieldSelection;
 
 /// Number of work units between timeout checks. One unit represents up to a microsecond of work.
 pub const CHECK_INTERVAL: usize = 1000;
@@ -13,13 +14,6 @@ pub const BYTES_PER_WORK_UNIT: usize = 256;
 /// Maximum cost, in work units, of a slice that is sorted in one call. Larger slices are split so
 /// that the budget can be checked in between.
 const MAX_UNSPLIT_SORT_UNITS: usize = 4096;
-
-/// Selects which fields of a hash to read. A JSON document is always read in full.
-#[derive(Clone, Copy, Debug)]
-pub enum FieldSelection<'a> {
-    All,
-    Fields(&'a [&'a [u8]]),
-}
 
 /// Limits the memory used by a search or by indexing one key. The implementor is responsible for
 /// measuring that memory.

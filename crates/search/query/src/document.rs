@@ -1,7 +1,6 @@
 //! Extracts the values of a schema's fields from a hash or JSON document.
 
 use std::cell::{Cell, OnceCell};
-use std::collections::BTreeSet;
 
 use aryavarth_jsonpath::{BudgetRequest, Value as Json, WorkBudget};
 use aryavarth_types::geo::Point;
@@ -40,7 +39,7 @@ type Extracted<T> = Result<T, String>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeyContent {
     Hash(Vec<(Vec<u8>, Vec<u8>)>),
-    /// A JSON document in serialized form.
+    /// A JSON document in serialized form, which may lack the parts that the reader did not select.
     Json(Vec<u8>),
 }
 
@@ -335,12 +334,11 @@ impl Document {
         if let Some((_, filter)) = &schema.filter {
             let mut row = Row::default();
             let mut length = Length { bytes: 0, memory };
-            for name in BTreeSet::from_iter(filter.referenced_properties()) {
-                let value = schema
-                    .resolve_selector(name)
-                    .and_then(|it| opened.read_value(&it, JsonReplyFormat::First));
+            for (name, selector) in &schema.filter_inputs {
+                let value =
+                    selector.as_ref().and_then(|it| opened.read_value(it, JsonReplyFormat::First));
                 length.add(value.as_ref().map_or(0, Value::memory_usage))?;
-                row.fields.push((name.to_vec(), value.unwrap_or_default()));
+                row.fields.push((name.clone(), value.unwrap_or_default()));
             }
             row.set(b"__key", Value::Text(key.to_vec()));
             filter.check_input_size(&row, memory)?;

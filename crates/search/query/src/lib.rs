@@ -27,11 +27,12 @@ mod reply;
 pub mod request;
 pub mod row;
 pub mod schema;
+mod selection;
 pub mod term_list;
 pub mod text;
 mod words;
 
-pub use self::budget::{CHECK_INTERVAL, FieldSelection, SearchBudget, SearchHost};
+pub use self::budget::{CHECK_INTERVAL, SearchBudget, SearchHost};
 pub use self::definition::IndexDefinition;
 pub use self::document::{KeyContent, StoredDocument};
 pub use self::error::{Result, SearchError};
@@ -42,6 +43,7 @@ pub use self::request::{
 };
 pub use self::row::{RankingKey, Row, SearchResults, Value};
 pub use self::schema::{DocumentType, Schema, field_separator_arguments};
+pub use self::selection::FieldSelection;
 
 /// Maximum number of open cursors per user and index.
 pub const MAX_CURSORS: usize = 128;

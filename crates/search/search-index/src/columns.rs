@@ -10,11 +10,14 @@ pub const KEYS: usize = 1;
 /// The column for words and tags that are too long to store in the term dictionary. Each is stored
 /// as its hash, its length as a `u32`, and its text.
 pub const LONG_TERMS: usize = 2;
+/// The column that holds the digest of the content from which a document was indexed, followed by
+/// the expiry time that it had then.
+pub const DIGESTS: usize = 3;
 
 /// Returns the column that holds a field's values: numbers, longitude and latitude pairs, or vector
 /// codes.
 pub fn value_column(field: FieldNumber) -> usize {
-    3 + 2 * field
+    4 + 2 * field
 }
 
 /// Returns the column that holds a field's sort key. Text keys are prefixed with one byte, so that
@@ -51,7 +54,9 @@ pub fn decode_long_terms(mut rest: &[u8]) -> impl Iterator<Item = (&[u8; 16], &[
 /// The per-document metadata needed to score and rank results.
 #[derive(Clone, Copy, Default)]
 pub struct DocumentMetadata {
-    pub order: u64,
+    /// The key's position in the write order when it was indexed. Results must be ranked by its
+    /// current position, which `Index::write_order_reader` provides.
+    pub indexed_order: u64,
     pub score: f32,
     /// The length of the document in words, with each word weighted by its field.
     pub length: f32,
@@ -65,7 +70,7 @@ pub struct DocumentMetadata {
 impl DocumentMetadata {
     pub fn encode(&self) -> Vec<u8> {
         let floats = [self.score, self.length, self.top_frequency].map(f32::to_le_bytes);
-        let order = self.order.to_le_bytes();
+        let order = self.indexed_order.to_le_bytes();
         let records = self.records.to_le_bytes();
         [&order, floats.as_flattened(), &records, &self.slot.to_le_bytes()].concat()
     }
@@ -77,7 +82,7 @@ impl DocumentMetadata {
         }
         let bytes = bytes.try_into().expect("each document has an entry");
         DocumentMetadata {
-            order: u64::from_le_bytes(at(bytes, 0)),
+            indexed_order: u64::from_le_bytes(at(bytes, 0)),
             score: f32::from_le_bytes(at(bytes, 8)),
             length: f32::from_le_bytes(at(bytes, 12)),
             top_frequency: f32::from_le_bytes(at(bytes, 16)),

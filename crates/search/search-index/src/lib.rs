@@ -42,4 +42,4 @@ pub use self::info::IndexInfo;
 
 /// The index format version. Increment it whenever the same document would produce different terms,
 /// columns or vector codes, so that saved indexes are rebuilt.
-pub const FORMAT: u64 = 1;
+pub const FORMAT: u64 = 2;

@@ -325,6 +325,76 @@ fn the_index_answers_as_the_model_does() {
     }
 }
 
+fn store(index: &mut Index, key: &[u8], stored: &StoredDocument) {
+    index.update_document(key, Some(stored.clone()), &Keys::default()).unwrap();
+}
+
+fn text_document(text: &str, order: u64, deadline: Option<u64>) -> StoredDocument {
+    let content = KeyContent::Hash(vec![(b"t".to_vec(), text.as_bytes().to_vec())]);
+    StoredDocument { content: Some(content), order, deadline, slot: 0 }
+}
+
+#[test]
+fn unchanged_content_is_not_reindexed_even_after_a_restart() {
+    let folder = SegmentDirectory::new(Arc::new(MemoryDisk::new()), "/search".into());
+    let mut index = Index::new(schema(DocumentType::Hash), &SavedGraphs::new());
+    store(&mut index, b"a", &text_document("cat", 0, None));
+    store(&mut index, b"b", &text_document("cat", 1, None));
+    index.flush(SegmentDestination::Folder(&folder)).unwrap();
+    let mut index = restarted(&index, &folder, &BTreeMap::new());
+    for (order, deadline) in [(2, None), (3, Some(9)), (4, Some(7)), (5, None)] {
+        store(&mut index, b"a", &text_document("cat", order, deadline));
+    }
+    assert_eq!(index.buffered_document_count(), 0);
+    store(&mut index, b"a", &text_document("dog", 6, None));
+    assert_eq!(index.buffered_document_count(), 1);
+
+    // Without memory for overrides, a document is kept only if its metadata is unchanged too.
+    index.limit_override_memory(0);
+    store(&mut index, b"b", &text_document("cat", 1, None));
+    assert_eq!(index.buffered_document_count(), 1);
+    store(&mut index, b"b", &text_document("cat", 1, Some(9)));
+    assert_eq!(index.buffered_document_count(), 2);
+}
+
+#[test]
+fn unchanged_documents_follow_the_write_order_and_expiry_of_their_keys() {
+    let random = &mut Rng::with_seed(1);
+    let folder = SegmentDirectory::new(Arc::new(MemoryDisk::new()), "/search".into());
+    let to = SegmentDestination::Folder(&folder);
+    let host = Keys::default();
+    let mut index = Index::new(schema(DocumentType::Hash), &SavedGraphs::new());
+    let all = request(index.schema(), "*", b"x", "AGGREGATE LOAD 1 __key");
+    let mut stored = BTreeMap::new();
+    for now in 0..400 {
+        let key = vec![random.u8(..12)];
+        let deadline = random.bool().then(|| now + random.u64(1..30));
+        let document = text_document(pick(random, &["cat", "cat", "cat", "dog"]), now, deadline);
+        store(&mut index, &key, &document);
+        stored.insert(key, document);
+        match random.u8(..20) {
+            0 => index.flush(to).unwrap(),
+            1 => index = restarted(&index, &folder, &stored),
+            _ => {
+                if let Some(plan) = index.plan_merge(MergeMode::Idle, to, usize::MAX) {
+                    index.finish_merge(&plan, plan.write(to, &|| false).unwrap());
+                }
+            }
+        }
+        let mut expired = index.expired_keys(now, usize::MAX).unwrap();
+        expired.sort();
+        let due = stored.extract_if(.., |_, it| it.deadline == Some(now));
+        assert_eq!(expired, Vec::from_iter(due.map(|(key, _)| key)));
+        for key in &expired {
+            index.update_document(key, None, &host).unwrap();
+        }
+        let rows = index.search(&all, SlotCoverage::Whole, &host).unwrap().rows;
+        let mut expected = Vec::from_iter(stored.keys());
+        expected.sort_by_key(|key| stored[*key].order);
+        assert_eq!(Vec::from_iter(rows.iter().map(|row| &row.key)), expected);
+    }
+}
+
 #[test]
 fn a_request_needs_every_field_that_it_reads_from_the_index() {
     let schema = schema(DocumentType::Hash);

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use aryavarth_base::clock;
 use aryavarth_base::containment::contain_panic;
 use aryavarth_query::FieldSelection;
+use aryavarth_query::schema::Selector;
 use aryavarth_search_index::{Index, IndexingOutcome, SavedGraphs};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -188,13 +189,13 @@ impl LiveIndex {
         }
     }
 
-    /// Reads one key from the snapshot and updates its document. `names` are the hash fields that
-    /// the schema needs.
+    /// Reads one key from the snapshot and updates its document. `names` are the hash fields or
+    /// JSON paths that the schema needs.
     fn read_key(
         &self,
         state: &mut State,
         moment: &DocumentSnapshot<'_>,
-        (key, names): (&[u8], &[&[u8]]),
+        (key, names): (&[u8], &[&Selector]),
         limit: usize,
     ) -> Result<()> {
         let memory = self.usage.start_key_memory_meter(limit);

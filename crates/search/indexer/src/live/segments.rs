@@ -117,6 +117,7 @@ impl LiveIndex {
         } else if is_due {
             state.index.seal_buffer();
         }
+        state.index.limit_override_memory(self.usage.per_index_share(memory_share(supervisor)));
         self.count_memory(state, supervisor.memory_limit())
     }
 

@@ -18,7 +18,7 @@ use crate::document::JsonReplyFormat;
 use crate::error::Result;
 use crate::query::{Query, SimilarityQuery};
 use crate::row::{Direction, RankingKey, Row, SearchResults};
-use crate::schema::{FieldNumber, Schema, Selector};
+use crate::schema::{FieldNumber, Schema, Selector, distinct_selectors};
 
 /// Maximum number of neighbors that a `KNN` query may request.
 pub(crate) const MAX_RESULTS: usize = 1_000_000;
@@ -100,10 +100,10 @@ pub enum ValueOrigin {
 impl ValueOrigin {
     /// Returns the hash field or JSON path that must be read from the store to produce this value,
     /// if any.
-    pub fn source_field<'a>(&'a self, schema: &'a Schema) -> Option<&'a [u8]> {
+    pub fn source_field<'a>(&'a self, schema: &'a Schema) -> Option<&'a Selector> {
         match self {
-            ValueOrigin::Range(to) => Some(&schema.fields[to.field].selector.text),
-            ValueOrigin::Stored(selector) => Some(&selector.text),
+            ValueOrigin::Range(to) => Some(schema.fields[to.field].selector.as_ref()),
+            ValueOrigin::Stored(selector) => Some(selector.as_ref()),
             ValueOrigin::Key
             | ValueOrigin::Score
             | ValueOrigin::Nearest
@@ -144,16 +144,13 @@ impl ParsedSearch {
         if let SearchKind::Aggregate(aggregation) = &self.kind { aggregation.cursor } else { None }
     }
 
-    /// Returns the hash fields that must be read to build a result row.
-    pub fn required_fields(&self) -> Vec<&[u8]> {
+    /// Returns the hash fields or JSON paths that must be read to build a result row.
+    pub fn required_fields(&self) -> Vec<&Selector> {
         let is_shown =
             matches!(self.kind, SearchKind::Search(ResultOptions { shows_payloads: true, .. }));
-        let payload = self.schema.payload_field.iter().filter(|_| is_shown).map(|it| &*it.text);
+        let payload = self.schema.payload_field.iter().filter(|_| is_shown);
         let named = self.outputs.iter().filter_map(|(_, it)| it.source_field(&self.schema));
-        let mut names: Vec<_> = named.chain(payload).collect();
-        names.sort_unstable();
-        names.dedup();
-        names
+        distinct_selectors(named.chain(payload).collect())
     }
 
     /// Returns how many of the schema's fields, counted from the first, an index must contain to

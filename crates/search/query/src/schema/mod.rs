@@ -30,6 +30,9 @@ pub struct Schema {
     pub prefixes: Vec<Vec<u8>>,
     /// The `FILTER` condition, as its source text and its parsed expression.
     pub filter: Option<(Vec<u8>, Expression)>,
+    /// The distinct properties that `filter` refers to, each with its selector unless it is not a
+    /// valid path.
+    pub(crate) filter_inputs: Vec<(Vec<u8>, Option<Arc<Selector>>)>,
     pub language: Language,
     pub language_field: Option<Selector>,
     pub score: f64,
@@ -152,20 +155,24 @@ impl Selector {
     }
 }
 
+/// Sorts selectors and removes those that repeat a hash field or JSON path.
+pub(crate) fn distinct_selectors(mut selectors: Vec<&Selector>) -> Vec<&Selector> {
+    selectors.sort_unstable_by(|one, other| one.text.cmp(&other.text));
+    selectors.dedup_by(|one, other| one.text == other.text);
+    selectors
+}
+
 impl Schema {
     pub fn covers_key(&self, key: &[u8]) -> bool {
         self.prefixes.iter().any(|prefix| key.starts_with(prefix))
     }
 
-    /// Returns the hash fields that must be read to index a key.
-    pub fn required_fields(&self) -> Vec<&[u8]> {
+    /// Returns the hash fields or JSON paths that must be read to index a key.
+    pub fn required_fields(&self) -> Vec<&Selector> {
         let special = [&self.language_field, &self.score_field].into_iter().flatten();
         let selectors = self.fields.iter().map(|field| &*field.selector).chain(special);
-        let mut names: Vec<&[u8]> = selectors.map(|selector| &*selector.text).collect();
-        names.extend(self.filter.iter().flat_map(|(_, filter)| filter.referenced_properties()));
-        names.sort_unstable();
-        names.dedup();
-        names
+        let filtered = self.filter_inputs.iter().filter_map(|(_, selector)| selector.as_deref());
+        distinct_selectors(selectors.chain(filtered).collect())
     }
 
     pub fn find_field(&self, name: &[u8]) -> Option<FieldNumber> {

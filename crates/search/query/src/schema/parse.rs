@@ -1,5 +1,7 @@
 //! Parses the arguments of `FT.CREATE`.
 
+use std::collections::BTreeSet;
+
 use aryavarth_resp::Args;
 
 use super::{DocumentType, Schema, Selector, fields};
@@ -22,6 +24,7 @@ impl Schema {
             source: DocumentType::Hash,
             prefixes: Vec::new(),
             filter: None,
+            filter_inputs: Vec::new(),
             language: Language::default(),
             language_field: None,
             score: 1.0,
@@ -55,6 +58,12 @@ impl Schema {
             schema.prefixes.push(Vec::new());
         }
         schema.fields = fields::parse_fields(source, words)?;
+        if let Some((_, filter)) = &schema.filter {
+            let names = BTreeSet::from_iter(filter.referenced_properties());
+            let inputs =
+                names.into_iter().map(|it| (it.to_vec(), schema.resolve_selector(it))).collect();
+            schema.filter_inputs = inputs;
+        }
         Ok(schema)
     }
 

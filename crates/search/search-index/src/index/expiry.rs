@@ -28,12 +28,22 @@ impl Index {
                     break;
                 }
                 postings.for_each_document(|document| {
-                    if expired.len() < max_keys && self.current.contains(document) {
+                    if expired.len() < max_keys
+                        && self.current.contains(document)
+                        && !self.overrides.contains(document)
+                    {
                         expired.push(document);
                         first = first.min(deadline);
                     }
                 })?;
             }
+        }
+        for (deadline, document) in self.overrides.deadlines() {
+            first = first.min(deadline);
+            if deadline > now || expired.len() >= max_keys {
+                break;
+            }
+            expired.push(document);
         }
         self.first_deadline = first;
         expired.into_iter().map(|document| Ok(self.document_key(document)?.to_vec())).collect()

@@ -11,7 +11,8 @@ use aryavarth_query::{KeyContent, Result, Schema, SearchBudget, StoredDocument};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Index;
-use crate::columns::{self, DocumentMetadata, KEYS, LONG_TERMS, METADATA_COLUMN};
+use super::unchanged::{ContentDigest, encode_deadline};
+use crate::columns::{self, DIGESTS, DocumentMetadata, KEYS, LONG_TERMS, METADATA_COLUMN};
 use crate::terms::{self, MAX_TERM_TEXT_LENGTH, STEM_END, TermKind, TermNamespace};
 
 /// The position gap inserted between the values of a multi-valued text field, so that no phrase can
@@ -39,11 +40,18 @@ impl Index {
     ) -> crate::Result<IndexingOutcome> {
         assert!(self.unloaded.is_empty(), "the vectors are loaded before a change");
         let old = self.find_document(key)?;
+        let fits = |content: &KeyContent| content.document_type() == self.schema.source;
+        let stored = stored.filter(|stored| stored.content.as_ref().is_none_or(fits));
+        let digest = stored.as_ref().and_then(|it| it.content.as_ref()).map(|it| self.digest(it));
+        if let (Some(old), Some(stored), Some(digest)) = (old, &stored, &digest)
+            && self.keep_if_unchanged(old, stored, digest)?
+        {
+            return Ok(IndexingOutcome::Done);
+        }
         old.map_or(Ok(()), |old| self.retire(old))?;
         let failed = self.failed.len();
-        let fits = |content: &KeyContent| content.document_type() == self.schema.source;
-        if let Some(stored) = stored.filter(|stored| stored.content.as_ref().is_none_or(fits)) {
-            self.insert(key, stored, old, memory);
+        if let Some(stored) = stored {
+            self.insert(key, stored, digest.unwrap_or_default(), old, memory);
         }
         old.into_iter().for_each(|old| self.remove_vectors(old));
         if self.current.range_cardinality(self.layers.buffer().document_range()) == 0 {
@@ -56,6 +64,7 @@ impl Index {
         let entry = self.document_metadata(document)?;
         self.current.remove(document);
         self.failed.remove(document);
+        self.overrides.remove(document);
         if self.indexed.remove(document) {
             self.summary.length -= f64::from(entry.length);
             self.summary.records -= u64::from(entry.records);
@@ -67,16 +76,21 @@ impl Index {
         &mut self,
         key: &[u8],
         stored: StoredDocument,
+        digest: ContentDigest,
         old: Option<u32>,
         memory: &dyn SearchBudget,
     ) {
         let StoredDocument { content, order, deadline, slot } = stored;
-        let bare = DocumentMetadata { order, slot, ..DocumentMetadata::default() };
+        let bare = DocumentMetadata { indexed_order: order, slot, ..DocumentMetadata::default() };
         let added =
             Document::from_content(&self.schema, key, content, memory).and_then(|document| {
                 let Some(document) = document else { return Ok(None) };
                 let entry = add_scoring_stats(&self.schema, &document, bare, memory)?;
                 let number = self.begin_document(key, &entry, deadline);
+                self.layers.modify_buffer(|buffer| {
+                    buffer.add_value(DIGESTS, &digest);
+                    buffer.add_value(DIGESTS, &encode_deadline(deadline));
+                });
                 self.add_fields(&document, memory)?;
                 self.add_vectors((key, old, number), &document, memory)
                     .inspect_err(|_| self.remove_vectors(number))?;

@@ -9,6 +9,7 @@ use roaring::RoaringBitmap;
 
 use super::Index;
 use super::merge_policy::{self, MergeMode, SegmentSize};
+use super::unchanged::MetadataOverride;
 use crate::terms::stem_link_target;
 
 /// A sealed write buffer that is about to be written to a segment.
@@ -168,6 +169,12 @@ impl Index {
         for vectors in self.vectors.values_mut() {
             moves(self.indexed.range(first..), dropped)
                 .for_each(|(old, new)| vectors.renumber_document(old, new));
+        }
+        let overrides = self.overrides.in_range(first..);
+        let numbers = moves(overrides.iter().map(|it| it.document), dropped);
+        for (entry, (old, new)) in overrides.iter().zip(numbers) {
+            self.overrides.remove(old);
+            self.overrides.insert(MetadataOverride { document: new, ..*entry });
         }
         for set in [&mut self.current, &mut self.indexed, &mut self.failed] {
             let moved: RoaringBitmap =

@@ -8,7 +8,7 @@
 //!
 //! Documents are never updated in place. When a key changes, it is appended as a new document, and
 //! the old one is removed from the bitmaps. A later merge drops the old document and renumbers all
-//! documents after it.
+//! documents after it. A key whose indexed content is [`unchanged`] keeps its document.
 //!
 //! # Invariants
 //! - Only the newest document of a key can be current.
@@ -21,6 +21,7 @@ mod layers;
 mod merge;
 mod merge_policy;
 mod saved;
+mod unchanged;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -38,6 +39,7 @@ use self::layers::Layers;
 pub use self::merge::{PlannedFlush, PlannedMerge};
 pub use self::merge_policy::MergeMode;
 pub use self::saved::SavedIndex;
+use self::unchanged::{MetadataOverrides, generate_digest_key};
 use crate::columns::{DocumentMetadata, KEYS, METADATA_COLUMN};
 use crate::error::Result;
 use crate::terms::TermNamespace;
@@ -53,6 +55,7 @@ pub struct Index {
     /// The documents that could not be indexed, for example because a value does not match its
     /// field's type.
     failed: RoaringBitmap,
+    overrides: MetadataOverrides,
     summary: IndexSummary,
     vectors: BTreeMap<FieldNumber, VectorIndex>,
     /// The documents whose vectors have not been loaded from the segment files yet.
@@ -85,6 +88,9 @@ pub(crate) struct IndexSummary {
     /// a sorted list of field numbers.
     #[prost(uint32, repeated, tag = 6)]
     pub inexact: Vec<u32>,
+    /// The secret with which the content digests of all documents are keyed.
+    #[prost(bytes = "vec", tag = 7)]
+    pub digest_key: Vec<u8>,
 }
 
 /// The numbers of documents that were indexed and that failed to be indexed.
@@ -111,7 +117,8 @@ impl Index {
             current: RoaringBitmap::new(),
             indexed: RoaringBitmap::new(),
             failed: RoaringBitmap::new(),
-            summary: IndexSummary::default(),
+            overrides: MetadataOverrides::new(),
+            summary: IndexSummary { digest_key: generate_digest_key(), ..IndexSummary::default() },
             unloaded: 0..0,
             first_deadline: u64::MAX,
             is_savable: true,
@@ -188,7 +195,8 @@ impl Index {
         let segments = self.segments().iter().map(|segment| segment.memory_usage());
         let vectors = self.vectors.values().map(VectorIndex::memory_usage);
         let buffers = self.buffer_memory() + self.layers.sealed_memory();
-        buffers + self.bitmap_memory() + segments.chain(vectors).sum::<usize>()
+        let metadata = self.bitmap_memory() + self.overrides.memory_usage();
+        buffers + metadata + segments.chain(vectors).sum::<usize>()
     }
 
     /// Returns the memory used by the write buffer, in bytes. A [flush](Index::flush) releases this

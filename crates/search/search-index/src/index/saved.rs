@@ -6,6 +6,7 @@ use std::sync::Arc;
 use aryavarth_postings::{PostingsError, Segment, SegmentDirectory, SegmentName};
 use roaring::RoaringBitmap;
 
+use super::unchanged::MetadataOverride;
 use super::{Index, IndexSummary};
 use crate::columns;
 use crate::error::Result;
@@ -24,6 +25,8 @@ pub struct SavedIndex {
     summary: IndexSummary,
     #[prost(uint64, tag = 4)]
     first_deadline: u64,
+    #[prost(message, repeated, tag = 5)]
+    overrides: Vec<MetadataOverride>,
 }
 
 impl Index {
@@ -48,8 +51,10 @@ impl Index {
             set.optimize();
             set.serialize_into(&mut sets).expect("writing to a Vec cannot fail");
         }
+        let overrides = self.overrides.in_range(..buffered.start);
         let keys = self.current.range(buffered).map(|it| Ok(self.document_key(it)?.to_vec()));
-        let saved = SavedIndex { segments, sets, summary, first_deadline: self.first_deadline };
+        let saved =
+            SavedIndex { segments, sets, summary, first_deadline: self.first_deadline, overrides };
         Ok(Some((saved, keys.collect::<Result<_>>()?)))
     }
 
@@ -70,6 +75,7 @@ impl Index {
                 })?;
             set.remove_run_compression();
         }
+        saved.overrides.iter().for_each(|entry| self.overrides.insert(*entry));
         let unloaded = if self.vectors.is_empty() { 0..0 } else { 0..end };
         Ok(Index { summary: saved.summary, first_deadline: saved.first_deadline, unloaded, ..self })
     }

@@ -82,6 +82,7 @@ impl<'r> Grouping<'r> {
         let mut key = Vec::new();
         let fields = self.inputs.iter().map(|it| (it.name.to_vec(), Value::Null)).collect();
         let mut row = Row { fields, ..Row::default() };
+        let mut write_order = index.write_order_reader();
         for (layer, batch) in index.layers().batch_by_layer(documents) {
             let keys = open(&self.keys, layer)?;
             let inputs = open(&self.inputs, layer)?;
@@ -114,8 +115,8 @@ impl<'r> Grouping<'r> {
                     });
                 }
                 let group = &mut groups[place];
-                group.order =
-                    group.order.min(DocumentMetadata::decode(entries.get(document)).order);
+                let metadata = DocumentMetadata::decode(entries.get(document));
+                group.order = group.order.min(write_order(document, metadata));
                 row.fields
                     .iter_mut()
                     .zip(&inputs)

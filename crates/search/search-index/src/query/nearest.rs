@@ -35,7 +35,8 @@ pub(super) fn find_nearest(
     let mut best = BinaryHeap::<([u8; 8], u64, u32)>::new();
     // The first `count` candidates always have to be read, so they can be prefetched.
     let first: Vec<u32> = candidates.iter().take(count).map(|it| it.document).collect();
-    let name = [&*reader.index.schema().fields[to.field].selector.text];
+    let name = [&*reader.index.schema().fields[to.field].selector];
+    let mut write_order = reader.index.write_order_reader();
     for (place, Candidate { document, at_least, .. }) in candidates.into_iter().enumerate() {
         reader.prefetch_documents(&first, place, Some(FieldSelection::Fields(&name)))?;
         let farthest = best.peek().map_or(f64::NEG_INFINITY, |it| unpack_score(it.0));
@@ -43,7 +44,7 @@ pub(super) fn find_nearest(
             break;
         }
         if let Some(distance) = read_distance(reader, to, document)? {
-            let order = reader.index.document_metadata(document)?.order;
+            let order = write_order(document, reader.index.document_metadata(document)?);
             best.push((pack_score(distance), order, document));
         }
         if best.len() > count {
@@ -117,7 +118,8 @@ fn narrow(candidates: &mut [Candidate], dimensions: usize) {
 
 fn read_distance(reader: Reader<'_>, to: &SimilarityQuery, document: u32) -> Result<Option<f64>> {
     let field = &reader.index.schema().fields[to.field];
-    let opened = reader.read_document(document, FieldSelection::Fields(&[&field.selector.text]))?;
+    let opened =
+        reader.read_document(document, FieldSelection::Fields(&[field.selector.as_ref()]))?;
     Ok(opened.and_then(|opened| exact_distance(reader.index.schema(), to, &opened)))
 }
 

@@ -9,6 +9,7 @@ use aryavarth_query::document::{ContentReader, JsonReplyFormat};
 use aryavarth_query::error::invalid_request;
 use aryavarth_query::request::ValueOrigin;
 use aryavarth_query::row::lookup_cost;
+use aryavarth_query::schema::Selector;
 use aryavarth_query::{
     FieldSelection, KeyContent, ParsedSearch, RankingKey, ResultOptions, Row, SearchHost,
     SearchKind, SearchResults, SlotCoverage, Value,
@@ -136,6 +137,7 @@ impl<'r> Run<'r> {
     ) -> Result<()> {
         let query = &self.request.query;
         let scores = scores.filter(|_| query.nearest.is_none() || !query.has_no_filter());
+        let mut write_order = self.reader.index.write_order_reader();
         for (layer, batch) in self.reader.index.layers().batch_by_layer(&self.matches.documents) {
             self.reader.host.spend(1 + batch.len() / ITEMS_PER_WORK_UNIT)?;
             let entries = layer.column(METADATA_COLUMN)?;
@@ -145,7 +147,7 @@ impl<'r> Run<'r> {
             for (&document, score) in
                 batch.iter().zip(scores.unwrap_or_else(|| vec![0.0; batch.len()]))
             {
-                let order = DocumentMetadata::decode(entries.get(document)).order;
+                let order = write_order(document, DocumentMetadata::decode(entries.get(document)));
                 show(Hit {
                     document,
                     order,
@@ -308,8 +310,8 @@ impl<'r> Run<'r> {
     }
 
     /// Returns which fields must be read from the store to build a row, if any. `names` are the
-    /// hash fields that the request refers to.
-    fn wanted<'n>(&self, names: &'n [&'n [u8]]) -> Option<FieldSelection<'n>> {
+    /// hash fields or JSON paths that the request refers to.
+    fn wanted<'n>(&self, names: &'n [&'n Selector]) -> Option<FieldSelection<'n>> {
         match self.request.shows_all_fields {
             true => Some(FieldSelection::All),
             false => (!names.is_empty()).then_some(FieldSelection::Fields(names)),

@@ -91,6 +91,64 @@ fn a_key_that_does_not_fit_fails_alone_also_after_a_restart() {
     check(&server);
 }
 
+/// Assembling this document would exceed the memory limits of both the indexer and a search.
+#[test]
+fn only_the_needed_paths_of_a_large_document_are_read() {
+    let server = start();
+    let client = &mut server.client();
+    let vector = "$.v AS v VECTOR FLAT 6 TYPE FLOAT32 DIM 1 DISTANCE_METRIC L2";
+    run(client, &format!("FT.CREATE i ON JSON FILTER @n>0 SCHEMA $.a.t AS t TAG {vector}"));
+    run(client, r#"JSON.SET d $ {"a":{"t":"red","u":"plain"},"n":1,"v":[2],"log":[]}"#);
+    for _ in 0..16 {
+        run(client, &format!(r#"JSON.ARRAPPEND d $.log "{}""#, "x".repeat(500_000)));
+    }
+    let value = format!("{:?}", Reply::Bulk(b"plain".to_vec()));
+    for line in [
+        "FT.SEARCH|i|@t:{red}|SORTBY|t|RETURN|1|$.a.u",
+        "FT.SEARCH|i|*=>[KNN 1 @v $q]|PARAMS|2|q|AAAA|RETURN|1|$.a.u|DIALECT|2",
+        "FT.AGGREGATE|i|*|LOAD|1|$.a.u",
+    ] {
+        let reply = client.query(&line.split('|').collect::<Vec<_>>()).unwrap();
+        assert!(format!("{reply:?}").contains(&value), "{line}: {reply:?}");
+    }
+    expect(client, "FT.SEARCH i *", NO_MEMORY);
+    run(client, "JSON.SET d $.n 0");
+    expect_count(client, "i", 0);
+}
+
+#[test]
+fn writes_outside_the_indexed_values_add_nothing_to_the_index() {
+    let long = "x".repeat(5000);
+    for (schema, create, change) in [
+        ("SCHEMA t TAG", "HSET d t x".to_owned(), "HINCRBY d n 1"),
+        ("SCHEMA t TAG", format!("HSET d t x long {long}"), "HINCRBY d n 1"),
+        (
+            "ON JSON SCHEMA $.t TAG",
+            r#"JSON.SET d $ {"t":"x","n":0}"#.to_owned(),
+            "JSON.NUMINCRBY d $.n 1",
+        ),
+        (
+            "ON JSON SCHEMA $.a.t TAG",
+            format!(r#"JSON.SET d $ {{"a":{{"t":"x","log":[]}},"long":"{long}"}}"#),
+            "JSON.ARRAPPEND d $.a.log 1",
+        ),
+    ] {
+        let server = start();
+        let client = &mut server.client();
+        run(client, &format!("FT.CREATE i {schema}"));
+        run(client, &create);
+        let mut round = || {
+            for line in [change, "EXPIRE d 1000", "PERSIST d"] {
+                run(client, line);
+                expect_count(client, "i", 1);
+            }
+            first_index_stat(client, "memory")
+        };
+        let sizes: Vec<usize> = (0..8).map(|_| round()).collect();
+        assert!(sizes.iter().all(|size| *size == sizes[0]), "{schema}: {sizes:?}");
+    }
+}
+
 #[test]
 fn a_higher_limit_brings_the_keys_that_lacked_memory() {
     let server = start();
