@@ -14,7 +14,8 @@ def measure(options):
     programs.aryavarth = options.program
     setups = tuple(setup for name, setup in search.SERVERS.items() if name in options.servers)
     with Workspace(programs, options.dir, options.runs, options.seconds) as workspace:
-        table = search.measure(workspace, search.Plan(options.documents, options.words, setups, options.only))
+        plan = search.Plan(options.documents, options.words, setups, options.only, options.json_kilobytes)
+        table = search.measure(workspace, plan)
     print(render.figures(table.as_json()))
 
 
@@ -26,6 +27,7 @@ if __name__ == "__main__":
     add("--servers", nargs="+", choices=search.SERVERS, default=list(search.SERVERS), help="columns")
     add("--documents", type=int, default=search.DOCUMENTS, help="number of hashes")
     add("--words", type=int, default=search.WORDS, help="of each text")
+    add("--json-kilobytes", type=int, default=search.large_json.KILOBYTES, help="of each JSON document")
     add("--runs", type=int, default=1, help="of each row")
     add("--seconds", type=float, default=1, help="of a run of a query")
     add("--dir", default=tools.TARGET / "bench", help="for the data")

@@ -22,8 +22,8 @@ class Setup(Contestant):
     # Name of the `Tools` property that provides the server binary.
     program: str = ""
     options: str = ""
-    # A property of `Tools`, if Redis loads a module.
-    module: str = ""
+    # The modules that Redis loads, as properties of `Tools`.
+    modules: tuple = ()
 
     def but(self, durability, options):
         return replace(self, durability=durability, options=options)
@@ -87,8 +87,10 @@ class Server:
         own = {"aryavarth": ["--admin-address", f"127.0.0.1:{free_port()}"], "kvrocks": ["--log-dir", "stdout"]}
         arguments = [getattr(self.workspace.tools, self.setup.program), *own.get(self.setup.program, [])]
         arguments += ["--port", self.port, "--bind", "127.0.0.1", "--dir", self.directory, *shlex.split(self.setup.options)]
-        if self.setup.module:
-            arguments = [*self.without_privileges(), *arguments, "--loadmodule", getattr(self.workspace.tools, self.setup.module)]
+        if self.setup.modules:
+            arguments = [*self.without_privileges(), *arguments]
+        for module in self.setup.modules:
+            arguments += ["--loadmodule", getattr(self.workspace.tools, module)]
         self.process = self.workspace.start_server([*self.launcher, *arguments], log=self.log)
         deadline = time.monotonic() + timeout
         # `wait_for` polls too rarely to time a start.

@@ -6,13 +6,13 @@ from typing import NamedTuple
 from corpus import VOCABULARY
 
 from ..servers import OURS, REDIS, new_table, with_log
-from . import availability, growth, text
+from . import availability, growth, large_json, text
 
 SERVERS = {
     "aryavarth": replace(with_log(OURS, "everysec"), memory="no limit; files in the page cache"),
-    "redis": replace(with_log(REDIS, "everysec"), name="Redis Stack", module="search_module"),
+    "redis": replace(with_log(REDIS, "everysec"), name="Redis Stack", modules=("search_module", "json_module")),
 }
-SECTIONS = (*text.SECTIONS, "availability", "indexes", "cluster")
+SECTIONS = (*text.SECTIONS, "availability", "json", "indexes", "cluster")
 DOCUMENTS, WORDS = 200_000, 100
 
 
@@ -21,19 +21,22 @@ class Plan(NamedTuple):
     words: int = WORDS
     setups: tuple = tuple(SERVERS.values())
     sections: tuple = SECTIONS
+    json_kilobytes: int = large_json.KILOBYTES
 
 
 def measure(workspace, plan=None):
     plan = plan or Plan(workspace.scaled(DOCUMENTS))
     about = (
         f"{plan.documents:,} hashes, each with a sortable tag, a sortable number, and {plan.words} words of {VOCABULARY:,} (Zipf). "
-        "Redis has the search module of Redis Stack 7.4."
+        "Redis has the search and JSON modules of Redis Stack 7.4."
     )
     table = new_table(workspace, plan.setups, about)
     if set(plan.sections) & set(text.SECTIONS):
         text.measure(workspace, plan, table)
     if "availability" in plan.sections:
         availability.measure(workspace, plan, table)
+    if "json" in plan.sections:
+        large_json.measure(workspace, plan, table)
     if "indexes" in plan.sections:
         growth.many_indexes(workspace, plan, table)
     if "cluster" in plan.sections:
