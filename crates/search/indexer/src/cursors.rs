@@ -1,10 +1,11 @@
-//! Cursors, which hold the `FT.AGGREGATE` rows that clients have not read yet.
+//! Cursors, which track the `FT.AGGREGATE` rows that clients have not read yet.
 //!
 //! A cursor belongs to a user rather than a connection, because a connection pool may read it over
 //! any connection. Cursors have their own memory limit. If they counted as client memory, abandoned
 //! cursors would leave no room for other clients' replies.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
@@ -13,8 +14,10 @@ use aryavarth_base::clock;
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::random::random;
-use aryavarth_query::{CursorOptions, MAX_CURSORS, Row, SearchResults, write_rows};
-use aryavarth_resp::Reply;
+use aryavarth_query::{
+    CursorOptions, MAX_CURSORS, PendingRows, SearchDefaults, SearchResults, write_rows,
+};
+use aryavarth_resp::{OwnedRequest, Reply};
 use parking_lot::Mutex;
 
 /// The memory limit for all cursors combined is `1 / MEMORY_DIVISOR` of the client memory limit. It
@@ -25,6 +28,8 @@ const MEMORY_DIVISOR: usize = 2;
 const MISSING_INDEX_GRACE: Duration = Duration::from_secs(1);
 
 const NOT_FOUND: CommandError = CommandError::text("Cursor not found");
+const BUSY: CommandError =
+    CommandError::text("ERR another connection is reading this cursor: wait for its reply");
 const TOO_MANY: CommandError =
     CommandError::text("ERR too many open cursors: read them to their end, or use FT.CURSOR DEL");
 const TOO_LARGE: CommandError = CommandError::limit(
@@ -43,12 +48,28 @@ pub struct Cursors {
     count: AtomicUsize,
 }
 
+/// The state from which the next page of a cursor is produced.
+pub struct CursorState {
+    /// The `FT.AGGREGATE` command. It is parsed for each page, because `FT.ALTER` may have replaced
+    /// the schema.
+    pub words: OwnedRequest,
+    /// The settings that were in effect when the cursor was opened.
+    pub defaults: SearchDefaults,
+    pub rows: PendingRows,
+}
+
+impl CursorState {
+    fn memory_usage(&self) -> usize {
+        size_of::<(Open, CursorState)>() + self.words.allocated_bytes() + self.rows.memory_usage()
+    }
+}
+
 struct Open {
     owner: Login,
     options: CursorOptions,
-    total: u64,
-    rows: VecDeque<Row>,
-    /// The memory used by the remaining rows and their queue, in bytes.
+    /// The state has its own lock, so that loading a page does not block other cursors.
+    state: Arc<Mutex<CursorState>>,
+    /// The memory used by the cursor, in bytes.
     memory: usize,
     last_used: Duration,
 }
@@ -61,18 +82,17 @@ impl Cursors {
         data: &Data,
         (index, options): (u128, CursorOptions),
         owner: Login,
-        SearchResults { total, mut rows }: SearchResults,
+        (page, rest): (SearchResults, CursorState),
         reply: &mut Reply<'_>,
     ) -> CommandResult {
         // As in Redis, a cursor is finished only when it returns a page that is not full.
-        if rows.len() < options.count {
-            write_page(total, &rows, 0, reply);
+        if page.rows.len() < options.count {
+            write_page(&page, 0, reply);
             return Ok(());
         }
-        let rest = VecDeque::from(rows.split_off(options.count));
-        let memory = size_of::<Open>() + rest.iter().map(Row::memory_usage).sum::<usize>();
-        let new =
-            Open { owner, options, total, rows: rest, memory, last_used: clock::monotonic_now() };
+        let memory = rest.memory_usage();
+        let state = Arc::new(Mutex::new(rest));
+        let new = Open { owner, options, state, memory, last_used: clock::monotonic_now() };
         let limit =
             data.client_memory().budget(data.config().hot_settings().max_client_memory()).limit
                 / MEMORY_DIVISOR;
@@ -88,34 +108,37 @@ impl Cursors {
             open.insert((index, id), new);
             Ok(displaced.iter().map(|name| open.remove(name)).collect::<Vec<_>>())
         })?;
-        write_page(total, &rows, id, reply);
+        write_page(&page, id, reply);
         Ok(())
     }
 
-    /// Replies with the next page of rows from a cursor.
+    /// Replies with the next page of rows from a cursor, which `read` produces given the page size.
+    /// The cursor stays open if `read` fails.
     pub fn read_next_page(
         &self,
         name: CursorName,
         reader: &Login,
         count: Option<usize>,
         reply: &mut Reply<'_>,
+        read: impl FnOnce(&mut CursorState, usize) -> Result<SearchResults, CommandError>,
     ) -> CommandResult {
-        let (total, rows, ended) = self
+        let (state, count) = self
             .change(|open| {
                 let cursor = open.get_mut(&name).filter(|it| it.owner.has_same_user(reader))?;
-                let count = count.unwrap_or(cursor.options.count);
-                let rows: Vec<Row> = cursor.rows.drain(..count.min(cursor.rows.len())).collect();
-                // Subtract only the memory of the rows' contents. The slots that the rows occupied
-                // in the queue stay allocated.
-                cursor.memory -=
-                    rows.iter().map(|row| row.memory_usage() - size_of::<Row>()).sum::<usize>();
                 cursor.last_used = clock::monotonic_now();
-                let total = cursor.total;
-                let is_done = rows.len() < count;
-                Some((total, rows, is_done.then(|| open.remove(&name))))
+                Some((Arc::clone(&cursor.state), count.unwrap_or(cursor.options.count)))
             })
             .ok_or(NOT_FOUND)?;
-        write_page(total, &rows, if ended.is_some() { 0 } else { name.1 }, reply);
+        let mut state = state.try_lock().ok_or(BUSY)?;
+        let page = read(&mut state, count);
+        let is_done = page.as_ref().is_ok_and(|it| it.rows.len() < count);
+        self.change(|open| {
+            let cursor = open.get_mut(&name)?;
+            cursor.memory = state.memory_usage();
+            cursor.last_used = clock::monotonic_now();
+            if is_done { open.remove(&name) } else { None }
+        });
+        write_page(&page?, if is_done { 0 } else { name.1 }, reply);
         Ok(())
     }
 
@@ -141,7 +164,7 @@ impl Cursors {
     ) {
         let is_unused = |(index, _): &CursorName, cursor: &mut Open| {
             let idle = now.saturating_sub(cursor.last_used);
-            idle > Duration::from_millis(cursor.options.max_idle)
+            idle > Duration::from_millis(cursor.options.max_idle) && !cursor.state.is_locked()
                 || idle > MISSING_INDEX_GRACE && !indexes.contains(index)
                 || !is_user(&mut cursor.owner)
         };
@@ -192,8 +215,8 @@ fn displaced_by(
 }
 
 /// Writes a page of rows followed by the cursor id, which is 0 on the last page.
-fn write_page(total: u64, rows: &[Row], id: u64, reply: &mut Reply<'_>) {
+fn write_page(page: &SearchResults, id: u64, reply: &mut Reply<'_>) {
     reply.array_header(2);
-    write_rows(total, rows, reply);
+    write_rows(page.total, &page.rows, reply);
     reply.integer(id as i64);
 }

@@ -53,6 +53,7 @@ pub use aryavarth_query::IndexDefinition;
 
 pub use self::background::run_indexing_loop;
 pub use self::call::{RunningSearch, SearchCall, command_error, run_as_shard_leader};
+pub use self::cursors::CursorState;
 pub use self::document_snapshot::UncommittedWrites;
 pub use self::error::{IndexerError, Result};
 pub use self::indexer::Indexer;

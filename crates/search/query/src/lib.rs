@@ -22,6 +22,7 @@ pub mod budget;
 mod definition;
 pub mod document;
 pub mod error;
+mod pending_rows;
 pub mod query;
 mod reply;
 pub mod request;
@@ -36,6 +37,7 @@ pub use self::budget::{CHECK_INTERVAL, SearchBudget, SearchHost};
 pub use self::definition::IndexDefinition;
 pub use self::document::{KeyContent, StoredDocument};
 pub use self::error::{Result, SearchError};
+pub use self::pending_rows::{PendingRows, SelectedDocument};
 pub use self::reply::{write_field_list, write_rows, write_search_results, write_timeout_reply};
 pub use self::request::{
     CursorOptions, ParsedSearch, ResultOptions, SearchDefaults, SearchKind, SlotCoverage,

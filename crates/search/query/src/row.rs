@@ -46,10 +46,10 @@ pub struct RankingKey {
 }
 
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct SearchResults {
+pub struct SearchResults<R = Row> {
     /// The total number of results before `LIMIT` is applied.
     pub total: u64,
-    pub rows: Vec<Row>,
+    pub rows: Vec<R>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

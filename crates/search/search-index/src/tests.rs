@@ -225,6 +225,19 @@ fn check(random: &mut Rng, [index, plain]: &[Index; 2], keys: &Keys) -> usize {
         let whole = index.search(&request, SlotCoverage::Whole, keys).unwrap();
         assert_eq!(in_parts(index, &request, keys), whole, "{text} {options}");
     }
+    // The whole index runs these aggregations in two stages, whereas its parts run them in one.
+    let options = pick(
+        random,
+        &[
+            "AGGREGATE LOAD * ADDSCORES SORTBY 2 @n DESC LIMIT 1 3",
+            "AGGREGATE LOAD 1 t APPLY exists(@n) AS m FILTER @m SORTBY 2 @m @u MAX 4 APPLY 7 AS m",
+            "AGGREGATE LOAD 1 t LIMIT 1 9 FILTER exists(@n) LIMIT 1 3 WITHCURSOR",
+        ],
+    );
+    let staged = request(index.schema(), &text, &vector, options);
+    let fields = |found: SearchResults| Vec::from_iter(found.rows.into_iter().map(|it| it.fields));
+    let whole = index.search(&staged, SlotCoverage::Whole, keys).unwrap();
+    assert_eq!(fields(whole), fields(in_parts(index, &staged, keys)), "{text} {options}");
     found.len()
 }
 

@@ -99,6 +99,12 @@ fn lookups_and_paths_count_although_they_find_nothing() {
     let json = KeyContent::Json(format!("[{}{:?}]", "0,".repeat(2000), "x".repeat(200_000)).into());
     for (schema, content, line) in [
         (of_hash, &hash, format!("AGGREGATE * LOAD * GROUPBY 200 {}", repeated(200, "@m# "))),
+        // With this many names, the rows keep all fields, and the grouping step looks them up.
+        (
+            of_hash,
+            &hash,
+            format!("AGGREGATE * LOAD * GROUPBY 1024 {} REDUCE SUM 1 @r", repeated(1024, "@m# ")),
+        ),
         (of_hash, &hash, format!("SEARCH * RETURN 200 {}", repeated(200, "m# "))),
         (of_hash, &hash, format!("SEARCH * NOCONTENT INKEYS 50000 {}", "k ".repeat(50_000))),
         (

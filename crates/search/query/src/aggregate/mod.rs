@@ -14,13 +14,15 @@ pub use self::expression::Expression;
 pub use self::reducer::{Accumulator, Reducer};
 use crate::budget::{BYTES_PER_WORK_UNIT, SearchHost, comparison_weight, sort_within_budget};
 use crate::error::Result;
-use crate::request::CursorOptions;
+use crate::request::{CursorOptions, ParsedSearch};
 use crate::row::{Direction, Row, SearchResults, Value, lookup_cost};
 
 #[derive(Debug)]
 pub struct Aggregation {
     pub steps: Vec<AggregationStep>,
     pub cursor: Option<CursorOptions>,
+    /// The first stage, if documents are selected before their fields are loaded.
+    pub(crate) selection: Option<Box<ParsedSearch>>,
 }
 
 #[derive(Debug)]
@@ -47,6 +49,15 @@ impl Aggregation {
         }
     }
 
+    /// Returns the steps that each node runs on its partial results, so that it sends fewer rows.
+    /// The merging node runs all steps again, so only a leading sort with a row limit qualifies.
+    pub fn partial_steps(&self) -> &[AggregationStep] {
+        match self.steps.first() {
+            Some(AggregationStep::Sort(_, most)) if *most < usize::MAX => &self.steps[..1],
+            _ => &[],
+        }
+    }
+
     /// Returns the keys and reducers of the first step, if it is a `GROUPBY` whose result does not
     /// depend on row order.
     pub fn order_independent_grouping(&self) -> Option<(&[Vec<u8>], &[Reducer])> {
@@ -56,6 +67,33 @@ impl Aggregation {
 }
 
 impl AggregationStep {
+    /// Runs an `APPLY`, `FILTER` or `LIMIT` on one row, and returns whether the row is kept. Other
+    /// steps keep it unchanged. `seen` counts the rows that have reached this step.
+    pub(crate) fn process_row(
+        &self,
+        row: &mut Row,
+        seen: &mut usize,
+        host: &dyn SearchHost,
+    ) -> Result<bool> {
+        host.spend(1)?;
+        *seen += 1;
+        match self {
+            AggregationStep::Apply(expression, name) => {
+                expression.check_input_size(row, host)?;
+                host.spend(lookup_cost(row.fields.len(), name))?;
+                let value = expression.evaluate(row, host)?;
+                row.set(name, value);
+                Ok(true)
+            }
+            AggregationStep::Filter(expression) => {
+                expression.check_input_size(row, host)?;
+                Ok(expression.evaluate(row, host)?.is_truthy())
+            }
+            AggregationStep::Limit(window) => Ok(window.contains(&(*seen - 1))),
+            AggregationStep::Group(..) | AggregationStep::Sort(..) => Ok(true),
+        }
+    }
+
     /// Returns the names of the properties that this step reads.
     pub fn input_properties(&self) -> Vec<&[u8]> {
         match self {
@@ -110,15 +148,16 @@ struct StepState {
     groups: Vec<Vec<Accumulator>>,
 }
 
-pub struct Pipeline<'p> {
+/// A running aggregation, which converts each of its output rows into an `R`.
+pub struct Pipeline<'p, R> {
     steps: &'p [AggregationStep],
     states: Vec<StepState>,
-    results: Vec<Row>,
+    results: Vec<R>,
     host: &'p dyn SearchHost,
 }
 
-impl<'p> Pipeline<'p> {
-    pub fn new(steps: &'p [AggregationStep], host: &'p dyn SearchHost) -> Pipeline<'p> {
+impl<'p, R: From<Row>> Pipeline<'p, R> {
+    pub fn new(steps: &'p [AggregationStep], host: &'p dyn SearchHost) -> Pipeline<'p, R> {
         let states = steps.iter().map(|_| StepState::default()).collect();
         Pipeline { steps, states, results: Vec::new(), host }
     }
@@ -139,22 +178,13 @@ impl<'p> Pipeline<'p> {
     fn push_from(&mut self, first: usize, mut row: Row) -> Result<()> {
         let host = self.host;
         for (step, state) in self.steps.iter().zip(&mut self.states).skip(first) {
-            host.spend(1)?;
-            state.seen += 1;
+            if !step.process_row(&mut row, &mut state.seen, host)? {
+                return Ok(());
+            }
             match step {
-                AggregationStep::Apply(expression, name) => {
-                    expression.check_input_size(&row, host)?;
-                    host.spend(lookup_cost(row.fields.len(), name))?;
-                    row.set(name, expression.evaluate(&row, host)?);
-                }
-                AggregationStep::Filter(expression) => {
-                    expression.check_input_size(&row, host)?;
-                    if !expression.evaluate(&row, host)?.is_truthy() {
-                        return Ok(());
-                    }
-                }
-                AggregationStep::Limit(window) if window.contains(&(state.seen - 1)) => {}
-                AggregationStep::Limit(_) => return Ok(()),
+                AggregationStep::Apply(..)
+                | AggregationStep::Filter(_)
+                | AggregationStep::Limit(_) => {}
                 AggregationStep::Group(keys, reducers) => {
                     return state.group(keys, reducers, &row, host);
                 }
@@ -168,13 +198,13 @@ impl<'p> Pipeline<'p> {
             }
             state.passed += 1;
         }
-        self.results.push(row);
+        self.results.push(R::from(row));
         host.spend(1)
     }
 
     /// Flushes the grouping and sorting steps and returns the results. `total` is the number of
     /// documents that match the query.
-    pub fn finish(mut self, mut total: u64) -> Result<SearchResults> {
+    pub fn finish(mut self, mut total: u64) -> Result<SearchResults<R>> {
         for (number, step) in self.steps.iter().enumerate() {
             let mut state = std::mem::take(&mut self.states[number]);
             match step {

@@ -38,6 +38,19 @@ impl ParsedSearch {
         defaults: SearchDefaults,
         memory: &dyn SearchBudget,
     ) -> Result<ParsedSearch> {
+        let parse = || ParsedSearch::parse_pipeline(schema, args, defaults, memory);
+        let mut request = parse()?;
+        request.plan_loading(parse)?;
+        Ok(request)
+    }
+
+    /// Parses an aggregation into a request that loads all of its fields before the first step.
+    fn parse_pipeline(
+        schema: &Arc<Schema>,
+        args: Args<'_>,
+        defaults: SearchDefaults,
+        memory: &dyn SearchBudget,
+    ) -> Result<ParsedSearch> {
         let mut words = ArgumentReader(args);
         let mut common = CommonOptions::new(schema, defaults, Scorer::TfIdf);
         let text = words.next_value("the query")?;
@@ -93,7 +106,7 @@ impl ParsedSearch {
             }
         }
         Ok(ParsedSearch {
-            kind: SearchKind::Aggregate(Aggregation { steps, cursor }),
+            kind: SearchKind::Aggregate(Aggregation { steps, cursor, selection: None }),
             timeout: common.timeout,
             dialect: common.query.dialect,
             expansion: common.term_expansion_limits(),

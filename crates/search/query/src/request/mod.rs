@@ -5,6 +5,7 @@ mod common;
 mod defaults;
 mod scorer;
 mod search;
+mod selection;
 
 use std::cmp::Ordering;
 use std::ops::Range;

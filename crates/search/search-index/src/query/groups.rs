@@ -74,7 +74,7 @@ impl<'r> Grouping<'r> {
         &self,
         reader: Reader<'_>,
         documents: &RoaringBitmap,
-        pipeline: &mut Pipeline<'_>,
+        pipeline: &mut Pipeline<'_, impl From<Row>>,
     ) -> Result<()> {
         let Reader { index, host, .. } = reader;
         let mut places = HashMap::new();

@@ -11,8 +11,8 @@ use aryavarth_query::request::ValueOrigin;
 use aryavarth_query::row::lookup_cost;
 use aryavarth_query::schema::Selector;
 use aryavarth_query::{
-    FieldSelection, KeyContent, ParsedSearch, RankingKey, ResultOptions, Row, SearchHost,
-    SearchKind, SearchResults, SlotCoverage, Value,
+    FieldSelection, KeyContent, ParsedSearch, PendingRows, RankingKey, ResultOptions, Row,
+    SearchHost, SearchKind, SearchResults, SelectedDocument, SlotCoverage, Value,
 };
 use roaring::RoaringBitmap;
 
@@ -21,7 +21,7 @@ use super::score::DocumentScorer;
 use super::select::Matches;
 use super::{ITEMS_PER_WORK_UNIT, Reader, nearest};
 use crate::columns::{self, DocumentMetadata, METADATA_COLUMN};
-use crate::error::Result;
+use crate::error::{IndexError, Result};
 use crate::index::Index;
 
 /// A document that matches the query.
@@ -57,18 +57,64 @@ impl Index {
         part: SlotCoverage<'_>,
         host: &dyn SearchHost,
     ) -> Result<SearchResults> {
+        let run = self.start_run(request, part, host)?;
+        let total = run.matches.documents.len();
+        match (&request.kind, request.selection(), part) {
+            (SearchKind::Search(listing), ..) => {
+                Ok(SearchResults { total, rows: run.list(listing)? })
+            }
+            (_, Some(selection), SlotCoverage::Whole) => run.select_and_load(selection),
+            (SearchKind::Aggregate(aggregation), ..) => run.aggregate(aggregation),
+        }
+    }
+
+    /// Executes the [first stage](ParsedSearch::selection) of an aggregation on all documents.
+    ///
+    /// # Errors
+    /// Fails like [`search`](Index::search).
+    pub fn select_documents(
+        &self,
+        selection: &ParsedSearch,
+        host: &dyn SearchHost,
+    ) -> Result<SearchResults<SelectedDocument>> {
+        self.start_run(selection, SlotCoverage::Whole, host)?.select()
+    }
+
+    /// Returns the rows of those `keys` that match the query, without running aggregation steps. A
+    /// `KNN` clause is ignored, and scores and `KNN` distances are 0.
+    ///
+    /// # Errors
+    /// Fails if `host` aborts the search, or a segment file is corrupt.
+    pub fn load_rows(
+        &self,
+        request: &ParsedSearch,
+        keys: &[&[u8]],
+        part: SlotCoverage<'_>,
+        host: &dyn SearchHost,
+    ) -> Result<Vec<Row>> {
+        host.check()?;
+        let reader = Reader { index: self, host, part, max_terms: request.expansion.max_terms };
+        let among = self.filter_by_slots(reader.find_documents(keys)?, part)?;
+        let matches = reader.find_matches(&request.query.filter, &among)?;
+        let scores = DocumentScorer::new(reader, request.scorer);
+        let run = Run { reader, request, matches, scores, distances: BTreeMap::new() };
+        run.load(&run.matches.documents)
+    }
+
+    /// Finds the documents that match the query of `request`.
+    fn start_run<'r>(
+        &'r self,
+        request: &'r ParsedSearch,
+        part: SlotCoverage<'r>,
+        host: &'r dyn SearchHost,
+    ) -> Result<Run<'r>> {
         // Check at least once whether the search must be aborted. A script could otherwise loop
         // over searches that are each too short to reach any other check.
         host.check()?;
         let reader = Reader { index: self, host, part, max_terms: request.expansion.max_terms };
         let mut among = Cow::Borrowed(self.indexed_documents());
         if let Some(keys) = &request.keys {
-            let mut named = RoaringBitmap::new();
-            for key in keys {
-                host.spend(1 + self.segments().len() + key.len() / BYTES_PER_WORK_UNIT)?;
-                named.extend(self.find_document(key)?);
-            }
-            among = Cow::Owned(named & self.indexed_documents());
+            among = Cow::Owned(reader.find_documents(keys)?);
         }
         let mut matches = reader.find_matches(&request.query.filter, &among)?;
         // Filter by slot last, because doing so visits every document.
@@ -78,20 +124,28 @@ impl Index {
             distances.extend(nearest::find_nearest(reader, &it.to, it.count, &matches.documents)?);
             matches.documents = distances.keys().collect();
         }
-        let total = matches.documents.len();
         let scores = DocumentScorer::new(reader, request.scorer);
-        let run = Run { reader, request, matches, scores, distances };
-        match &request.kind {
-            SearchKind::Search(listing) => Ok(SearchResults { total, rows: run.list(listing)? }),
-            SearchKind::Aggregate(aggregation) => run.aggregate(aggregation),
-        }
+        Ok(Run { reader, request, matches, scores, distances })
     }
 }
 
 /// Number of documents that are prefetched from disk concurrently.
 const PREFETCH_BATCH: usize = 32;
+/// Maximum number of fields for which a row allocates memory before it is known that they exist.
+const PREALLOCATED_FIELDS: usize = 16;
 
 impl<'r> Reader<'r> {
+    /// Returns the searchable documents that have one of the given keys.
+    fn find_documents(self, keys: &[impl AsRef<[u8]>]) -> Result<RoaringBitmap> {
+        let mut named = RoaringBitmap::new();
+        for key in keys {
+            let key = key.as_ref();
+            self.host.spend(1 + self.index.segments().len() + key.len() / BYTES_PER_WORK_UNIT)?;
+            named.extend(self.index.find_document(key)?);
+        }
+        Ok(named & self.index.indexed_documents())
+    }
+
     /// Prefetches documents in batches. Call this before reading each document, with `place` set to
     /// the document's index in `all`. It does nothing unless that document starts a new batch.
     pub fn prefetch_documents(
@@ -230,11 +284,46 @@ impl<'r> Run<'r> {
         Ok(rows)
     }
 
-    fn aggregate(&self, aggregation: &Aggregation) -> Result<SearchResults> {
+    /// Runs both stages of an aggregation on the same snapshot.
+    fn select_and_load(mut self, selection: &'r ParsedSearch) -> Result<SearchResults> {
+        let request = std::mem::replace(&mut self.request, selection);
+        let mut pending = PendingRows::from_selection(self.select()?);
+        self.request = request;
+        let load = |keys: &[&[u8]]| self.load(&self.reader.find_documents(keys)?);
+        pending.next_page(request, usize::MAX, self.reader.host, load, IndexError::Search)
+    }
+
+    fn select(&self) -> Result<SearchResults<SelectedDocument>> {
+        match &self.request.kind {
+            SearchKind::Aggregate(aggregation) => self.aggregate(aggregation),
+            SearchKind::Search(_) => unreachable!("a selection is always an aggregation"),
+        }
+    }
+
+    /// Builds the rows of `documents`, without ranking them.
+    fn load(&self, documents: &RoaringBitmap) -> Result<Vec<Row>> {
+        let documents: Vec<u32> = documents.iter().collect();
+        let names = self.request.required_fields();
+        let wanted = self.wanted(&names);
+        let mut rows = Vec::new();
+        for (position, document) in documents.iter().enumerate() {
+            self.reader.prefetch_documents(&documents, position, wanted)?;
+            rows.extend(self.row(*document, RankingKey::default(), wanted)?);
+            self.reader.host.spend(1)?;
+        }
+        Ok(rows)
+    }
+
+    fn aggregate<R: From<Row>>(&self, aggregation: &Aggregation) -> Result<SearchResults<R>> {
         let Reader { host, part, .. } = self.reader;
         let is_whole = matches!(part, SlotCoverage::Whole);
         let has_nearest = self.request.query.nearest.is_some();
-        let mut pipeline = Pipeline::new(if is_whole { &aggregation.steps } else { &[] }, host);
+        let steps = match part {
+            SlotCoverage::Whole => aggregation.steps.as_slice(),
+            SlotCoverage::Slots(_) if has_nearest => &[],
+            SlotCoverage::Slots(_) => aggregation.partial_steps(),
+        };
+        let mut pipeline = Pipeline::<R>::new(steps, host);
         if is_whole
             && !has_nearest
             && let Some(grouping) = Grouping::plan(self.reader.index, self.request, aggregation)
@@ -250,7 +339,7 @@ impl<'r> Run<'r> {
 
     /// Pushes matching documents into the pipeline, nearest first for a `KNN` query and oldest
     /// first otherwise. `most` is the maximum number of documents to push.
-    fn push_rows(&self, most: usize, pipeline: &mut Pipeline<'_>) -> Result<()> {
+    fn push_rows(&self, most: usize, pipeline: &mut Pipeline<'_, impl From<Row>>) -> Result<()> {
         type Ranked = (u32, u64, f64);
         let host = self.reader.host;
         let keep_first = |hits: &mut Vec<Ranked>| {
@@ -330,7 +419,7 @@ impl<'r> Run<'r> {
             let Some(found) = self.reader.read_document(document, wanted)? else { return Ok(None) };
             opened = Some(found);
         }
-        let mut fields = Vec::new();
+        let mut fields = Vec::with_capacity(outputs.len().min(PREALLOCATED_FIELDS));
         for (name, origin) in outputs {
             let value = self.value(document, &rank, origin, opened.as_ref())?;
             // Charge for every copy, because a request can return the same long field many times.

@@ -3,6 +3,7 @@
 
 pub(crate) mod backpressure;
 pub(crate) mod call;
+pub(crate) mod cursor;
 pub(crate) mod permission;
 pub(crate) mod request;
 pub(crate) mod status;

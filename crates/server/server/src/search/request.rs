@@ -11,7 +11,7 @@
 //! The request carries the complete index definition, because a node may not know about a new index
 //! yet.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +21,8 @@ use aryavarth_indexer::{IndexDefinition, RunningSearch, SearchCall, command_erro
 use aryavarth_keyspace::error::{CommandError, CommandResult, NO_MEMORY};
 use aryavarth_keyspace::handles::copies::ITEM_MEMORY_OVERHEAD;
 use aryavarth_query::{
-    ParsedSearch, SearchDefaults, SearchHost, SearchResults, SlotCoverage, TermExpansionLimits,
+    ParsedSearch, SearchDefaults, SearchHost, SearchKind, SearchResults, SlotCoverage,
+    TermExpansionLimits,
 };
 use aryavarth_resp::{
     Args, Command, ErrorKind, ErrorReason, ErrorReply, OwnedRequest, Reply, Value, cmd,
@@ -37,6 +38,9 @@ use crate::server::Server;
 /// How long a search is retried while shards are moving or have no leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// The `LIMIT` offset from which a sharded search spends a second round trip to avoid loading the
+/// documents that it skips.
+const LARGE_OFFSET: usize = 64;
 
 pub(crate) const MALFORMED: CommandError =
     CommandError::text("ERR a node has sent a malformed part of a search");
@@ -48,6 +52,11 @@ pub(crate) const MALFORMED: CommandError =
 pub(crate) enum IndexOperation {
     Search,
     Aggregate,
+    /// Runs the [first stage](ParsedSearch::selection) of an aggregation with a cursor.
+    Select,
+    /// Loads documents for a cursor. The aggregation is followed by their keys, and then by the
+    /// number of keys.
+    Load,
     Info,
     TagValues,
     /// Lists the indexed keys, so that they can be deleted together with their index.
@@ -60,16 +69,24 @@ impl IndexOperation {
         match self {
             Self::Search => "FT.SEARCH",
             Self::Aggregate => "FT.AGGREGATE",
+            Self::Select => "SELECT",
+            Self::Load => "LOAD",
             Self::Info => "FT.INFO",
             Self::TagValues => "FT.TAGVALS",
             Self::Keys => "FT.DROPINDEX",
         }
     }
 
+    /// Returns whether the operation takes the arguments of `FT.AGGREGATE`.
+    pub fn is_aggregation(self) -> bool {
+        matches!(self, Self::Aggregate | Self::Select | Self::Load)
+    }
+
     /// Parses the word that identifies an operation in `FT._PART`.
     pub fn decode(word: &[u8]) -> Option<IndexOperation> {
         [Self::Search, Self::Aggregate, Self::Info, Self::TagValues, Self::Keys]
             .into_iter()
+            .chain([Self::Select, Self::Load])
             .find(|operation| word.eq_ignore_ascii_case(operation.encode().as_bytes()))
     }
 }
@@ -139,7 +156,7 @@ impl SearchRequest {
         server: &'q Server,
         defaults: SearchDefaults,
     ) -> Result<(ParsedSearch, RunningSearch<'q>), CommandError> {
-        let parse = if self.operation == IndexOperation::Aggregate {
+        let parse = if self.operation.is_aggregation() {
             ParsedSearch::parse_aggregate
         } else {
             ParsedSearch::parse_search
@@ -168,23 +185,80 @@ impl SearchRequest {
         (words, request): (Args<'_>, &ParsedSearch),
         running: &RunningSearch<'_>,
     ) -> Result<SearchResults, CommandError> {
-        let options =
-            request.forwarded_options().map(|(name, number)| [name.to_owned(), number.to_string()]);
-        let options = options.as_flattened().iter().map(String::as_bytes);
         let host = &running.post_processing_host();
-        if server.data.is_sharded()
-            && let words = OwnedRequest::from_arguments(words.iter().chain(options))
-            && let Some(replies) = query_all_shards(server, self, words.args(), host)?
+        if let Some(found) = self.find_distant_page(server, (words, request), host)? {
+            return Ok(found);
+        }
+        if let Some(parts) =
+            self.gather_parts(server, self.operation, (words, request), &[], host)?
         {
-            return contain_panic("merge of results", || {
-                let parts = replies.into_iter().map(SearchResults::decode).collect::<Option<_>>();
-                request.merge_results(parts.ok_or(MALFORMED)?, host).map_err(command_error)
-            })?;
+            return merge_parts(request, parts, host);
         }
         let indexer = &server.search;
         running.with_index(indexer, &self.definition, |index, host| {
             index.search(request, SlotCoverage::Whole, host)
         })
+    }
+
+    /// Runs a sharded `FT.SEARCH` with a large offset by ranking the keys first, and then loading
+    /// only the requested page. Returns `None` for any other request, or if a document of the page
+    /// has stopped matching or changed its sort key in between.
+    fn find_distant_page(
+        &self,
+        server: &Arc<Server>,
+        (words, request): (Args<'_>, &ParsedSearch),
+        host: &dyn SearchHost,
+    ) -> Result<Option<SearchResults>, CommandError> {
+        let SearchKind::Search(listing) = &request.kind else { return Ok(None) };
+        let has_content = request.shows_all_fields || !request.outputs.is_empty();
+        if listing.window.start < LARGE_OFFSET || !has_content || request.query.nearest.is_some() {
+            return Ok(None);
+        }
+        let gather = |suffix: &[&[u8]]| {
+            self.gather_parts(server, IndexOperation::Search, (words, request), suffix, host)
+        };
+        let Some(parts) = gather(&[b"NOCONTENT".as_slice()])? else { return Ok(None) };
+        let mut found = merge_parts(request, parts, host)?;
+        if found.rows.is_empty() {
+            return Ok(Some(found));
+        }
+        let count = found.rows.len().to_string();
+        let mut suffix = vec![b"INKEYS".as_slice(), count.as_bytes()];
+        suffix.extend(found.rows.iter().map(|row| row.key.as_slice()));
+        let rows = gather(&suffix)?.into_iter().flatten().flat_map(|part| part.rows);
+        let mut loaded: BTreeMap<_, _> = rows.map(|row| (row.key.clone(), row)).collect();
+        for row in &mut found.rows {
+            match loaded.remove(&row.key) {
+                Some(full) if full.rank.sort_key == row.rank.sort_key => row.fields = full.fields,
+                _ => return Ok(None),
+            }
+        }
+        Ok(Some(found))
+    }
+
+    /// Sends a search or aggregation to all shards with `suffix` appended to its arguments, and
+    /// returns their partial results, or `None` if the cluster is not sharded.
+    pub fn gather_parts(
+        &self,
+        server: &Arc<Server>,
+        operation: IndexOperation,
+        (words, request): (Args<'_>, &ParsedSearch),
+        suffix: &[&[u8]],
+        host: &dyn SearchHost,
+    ) -> Result<Option<Vec<SearchResults>>, CommandError> {
+        if !server.data.is_sharded() {
+            return Ok(None);
+        }
+        let options =
+            request.forwarded_options().map(|(name, number)| [name.to_owned(), number.to_string()]);
+        let options = options.as_flattened().iter().map(String::as_bytes);
+        let words =
+            OwnedRequest::from_arguments(words.iter().chain(options).chain(suffix.iter().copied()));
+        let Some(replies) = run_on_all_shards(server, self, operation, words.args(), host)? else {
+            return Ok(None);
+        };
+        let parts: Option<Vec<_>> = replies.into_iter().map(SearchResults::decode).collect();
+        parts.map(Some).ok_or(MALFORMED)
     }
 
     /// Returns the tag values for `FT.TAGVALS`, or the index's keys for any other command.
@@ -220,6 +294,15 @@ impl SearchRequest {
     }
 }
 
+/// Merges the partial results of all shards, and converts a panic into an error.
+pub(super) fn merge_parts(
+    request: &ParsedSearch,
+    parts: Vec<SearchResults>,
+    host: &dyn SearchHost,
+) -> Result<SearchResults, CommandError> {
+    contain_panic("merge of results", || request.merge_results(parts, host))?.map_err(command_error)
+}
+
 /// A permit that allows a search to send requests to other shard leaders. It is valid as long as
 /// the search is running.
 pub(crate) struct SearchPermit<'h>(pub &'h dyn SearchHost);
@@ -245,12 +328,23 @@ pub(crate) fn query_all_shards(
     words: Args<'_>,
     host: &dyn SearchHost,
 ) -> Result<Option<Vec<Value>>, CommandError> {
+    run_on_all_shards(server, search, search.operation, words, host)
+}
+
+/// Like [`query_all_shards`], for an operation that may be only one stage of the search.
+fn run_on_all_shards(
+    server: &Arc<Server>,
+    search: &SearchRequest,
+    operation: IndexOperation,
+    words: Args<'_>,
+    host: &dyn SearchHost,
+) -> Result<Option<Vec<Value>>, CommandError> {
     let Some(leaders) = ShardLeaders::for_server(server, SearchPermit(host)) else {
         return Ok(None);
     };
     let entry = catalog::encode(&[catalog::CatalogEntry::Index(search.definition.to_entry())]);
     let start = cmd("FT._PART").arg(entry).number_arg(words.len() as u64);
-    let command = words.iter().skip(1).fold(start.arg(search.operation.encode()), Command::arg);
+    let command = words.iter().skip(1).fold(start.arg(operation.encode()), Command::arg);
     let deadline = clock::monotonic_now() + LEADER_TIMEOUT;
     loop {
         let replies = leaders.query_each_leader_once(&command, Database::FIRST);

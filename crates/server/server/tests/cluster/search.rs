@@ -96,8 +96,8 @@ fn a_new_leader_that_has_got_a_snapshot_finds_all_writes() {
     }
 }
 
-fn read_cursor(connection: &mut Connection) -> Vec<String> {
-    let mut line = "FT.AGGREGATE books * SORTBY 1 @page MAX 99 WITHCURSOR COUNT 40".to_owned();
+fn read_cursor(connection: &mut Connection, steps: &str) -> Vec<String> {
+    let mut line = format!("FT.AGGREGATE books * {steps} WITHCURSOR COUNT 40");
     let mut pages = Vec::new();
     while !line.ends_with(" 0") {
         let reply = run_command(connection, &line);
@@ -121,6 +121,8 @@ fn shards_answer_as_a_single_server() {
     fill(&cluster);
     for line in [
         "FT.SEARCH books * SORTBY page DESC LIMIT 5 7",
+        "FT.SEARCH books * SORTBY page DESC LIMIT 70 7",
+        "FT.AGGREGATE books * LOAD * SORTBY 2 @page DESC LIMIT 3 4",
         "FT.SEARCH books fox LIMIT 0 0",
         "FT.AGGREGATE books * GROUPBY 1 @shelf REDUCE AVG 1 @page AS mean SORTBY 1 @shelf",
         "FT.TAGVALS books shelf",
@@ -140,8 +142,14 @@ fn shards_answer_as_a_single_server() {
         assert_eq!(reply_text(&node.query(&words).unwrap()), wanted);
     }
     assert!(answer(&cluster, 2, "FT.INFO books").contains(" num_docs 90 "));
-    let pages = read_cursor(&mut node);
-    assert_eq!((pages.len(), pages), (3, read_cursor(&mut single)));
+    for steps in [
+        "SORTBY 1 @page MAX 99",
+        "LOAD * APPLY 0-@page AS back SORTBY 1 @back FILTER @page!=50 LIMIT 2 85",
+        "LOAD * GROUPBY 2 @page @title SORTBY 1 @page",
+    ] {
+        let pages = read_cursor(&mut node, steps);
+        assert_eq!((pages.len(), pages), (3, read_cursor(&mut single, steps)), "{steps}");
+    }
 
     // The settings of the node that receives a search apply to all shards.
     let short = "FT.SEARCH books @shelf:{s*} LIMIT 0 0";

@@ -367,16 +367,67 @@ fn a_full_page_keeps_its_cursor() {
     run(client, "FT.CREATE i SCHEMA n TAG");
     for documents in 1..=2 {
         run(client, &format!("HSET {documents} n 1"));
-        let read = format!("FT.CURSOR READ i {}", open_cursor(client).unwrap());
+        let read = format!("FT.CURSOR READ i {}", open_cursor(client, "LOAD *").unwrap());
         (0..documents).for_each(|_| run(client, &read));
         assert_error(&run_command(client, &read), "not found");
     }
 }
 
+/// Reads up to `count` rows from a cursor of the index `i`, and returns their fields as text.
+fn read_page(client: &mut Connection, id: i64, count: usize) -> String {
+    fn words(reply: &Reply) -> Vec<String> {
+        match reply {
+            Reply::Array(items) => items.iter().flat_map(words).collect(),
+            Reply::Bulk(word) => vec![String::from_utf8_lossy(word).into_owned()],
+            Reply::Integer(_) => Vec::new(),
+            other => panic!("{other:?}"),
+        }
+    }
+    words(&run_command(client, &format!("FT.CURSOR READ i {id} COUNT {count}"))).join(" ")
+}
+
+#[test]
+fn a_page_shows_the_current_state_of_the_documents_that_still_match() {
+    let server = TestServer::new().start();
+    let client = &mut server.client();
+    run(client, "FT.CREATE i SCHEMA n NUMERIC t TAG");
+    run_pipeline(client, (0..8).map(|it| format!("HSET {it} n {it} t a")));
+    let open = "FT.AGGREGATE i @t:{a} FILTER @n<50 SORTBY 1 @n WITHCURSOR COUNT 1";
+    let Reply::Array(first) = run_command(client, open) else { panic!("no page") };
+    let Reply::Integer(id) = first[1] else { panic!("{first:?}") };
+    for line in ["DEL 1", "HSET 2 t b", "HSET 3 n 99", "HSET 4 n 40", "HSET new n 9 t a"] {
+        run(client, line);
+    }
+    assert_eq!(read_page(client, id, 2), "n 40 n 5");
+    run(client, "FT.ALTER i SCHEMA ADD u TAG");
+    assert_eq!(read_page(client, id, 9), "n 6 n 7");
+}
+
+#[test]
+fn a_refused_page_can_be_read_again() {
+    let server = TestServer::new().start();
+    let admin = &mut server.client();
+    let bob = &mut server.client();
+    run(admin, "FT.CREATE i SCHEMA n NUMERIC");
+    (0..9).for_each(|it| run(admin, &format!("HSET {it} n {it} x {it}")));
+    run(admin, "ACL SETUSER bob on nopass ~* +@all");
+    run(bob, "AUTH bob any");
+    let id = open_cursor(bob, "LOAD 1 x FILTER @x*2!=4 LIMIT 1 4").unwrap();
+    let read = format!("FT.CURSOR READ i {id} COUNT 9");
+    run(admin, "ACL SETUSER bob resetkeys ~other:*");
+    assert_error(&run_command(bob, &read), "NOPERM");
+    run(admin, "ACL SETUSER bob resetkeys ~*");
+    // The filter fails in the middle of the page, because it cannot multiply a word.
+    run(admin, "HSET 4 x word");
+    assert!(run_command(bob, &read).has_error());
+    run(admin, "HSET 4 x 4");
+    assert_eq!(read_page(bob, id, 9), "x 3 x 4 x 5");
+}
+
 /// Opens a cursor over all documents of the index `i`. Returns its ID, or `None` if the cursor
 /// memory limit is reached.
-fn open_cursor(client: &mut Connection) -> Option<i64> {
-    match run_command(client, "FT.AGGREGATE i * LOAD * WITHCURSOR COUNT 1") {
+fn open_cursor(client: &mut Connection, steps: &str) -> Option<i64> {
+    match run_command(client, &format!("FT.AGGREGATE i * {steps} WITHCURSOR COUNT 1")) {
         Reply::Array(page) => match page[1] {
             Reply::Integer(id) => Some(id),
             _ => panic!("{page:?}"),
@@ -399,14 +450,16 @@ fn cursors_belong_to_their_user_and_take_no_room_of_others() {
     run(ann, &format!("SET large {}", "x".repeat(5 << 20)));
     run(ann, "ACL SETUSER bob on nopass ~* +@all");
     run(bob, "AUTH bob any");
-    let abandoned: Vec<i64> = std::iter::from_fn(|| open_cursor(bob)).collect();
+    // Only a cursor over groups keeps the values of its rows.
+    let steps = "LOAD * GROUPBY 2 @__key @other";
+    let abandoned: Vec<i64> = std::iter::from_fn(|| open_cursor(bob, steps)).collect();
     assert_eq!(abandoned.len(), 8);
     assert!(matches!(run_command(ann, "GET large"), Reply::Bulk(_)));
     assert_error(&run_command(ann, &format!("FT.CURSOR READ i {}", abandoned[1])), "not found");
 
     // To make room, the server evicts the oldest cursor of the user whose cursors hold the most
     // memory.
-    let own = open_cursor(ann).unwrap();
+    let own = open_cursor(ann, steps).unwrap();
     assert_error(&run_command(bob, &format!("FT.CURSOR READ i {}", abandoned[0])), "not found");
     run(bob, &format!("FT.CURSOR READ i {}", abandoned[1]));
 

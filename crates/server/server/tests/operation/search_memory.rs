@@ -3,7 +3,7 @@
 
 use aryavarth_testkit::{Connection, Reply, TestServer, eventually};
 
-use super::search::{first_index_stat, run, run_pipeline};
+use super::search::{first_index_stat, run, run_command, run_pipeline};
 
 /// Maximum growth of the peak resident memory, in bytes. Without limits, each test would use
 /// several hundred MiB.
@@ -267,6 +267,46 @@ fn a_request_that_multiplies_a_path_or_a_value_is_bounded() {
     }
     expect_count(client, "j", 1);
     assert!(peak(&server) < before + MOST, "{} after {before}", peak(&server));
+}
+
+/// Reads an aggregation to its end with a cursor, and returns the number of rows.
+fn count_cursor_rows(client: &mut Connection, index: &str, steps: &str) -> usize {
+    let mut line = format!("FT.AGGREGATE {index} * {steps} WITHCURSOR COUNT 5");
+    let mut count = 0;
+    loop {
+        let reply = run_command(client, &line);
+        let Reply::Array(page) = &reply else { panic!("{index} {steps}: {reply:?}") };
+        let [Reply::Array(rows), Reply::Integer(id)] = &page[..] else { panic!("no page") };
+        count += rows.len() - 1;
+        if *id == 0 {
+            return count;
+        }
+        line = format!("FT.CURSOR READ {index} {id}");
+    }
+}
+
+#[test]
+fn only_the_rows_of_one_page_must_fit_in_memory() {
+    let server = start();
+    let client = &mut server.client();
+    run(client, "FT.CREATE h SCHEMA n NUMERIC");
+    run(client, "FT.CREATE j ON JSON SCHEMA $.n AS n NUMERIC");
+    let text = "x".repeat(50_000);
+    for number in 0..160 {
+        run(client, &format!("HSET h{number} n {number} other {number} text {text}"));
+        run(client, &format!(r#"JSON.SET j{number} $ {{"n":{number},"text":"{text}"}}"#));
+    }
+    run(client, "CONFIG SET maxmemory-clients 4mb");
+    for index in ["h", "j"] {
+        expect(client, &format!("FT.AGGREGATE {index} * LOAD *"), NO_MEMORY);
+        assert_eq!(count_cursor_rows(client, index, "LOAD *"), 160);
+        let steps = "LOAD * APPLY 0-@n AS m SORTBY 1 @m FILTER @n>9 LIMIT 5 140";
+        assert_eq!(count_cursor_rows(client, index, steps), 140);
+        run(client, &format!("FT.AGGREGATE {index} * LOAD * SORTBY 1 @n LIMIT 150 2"));
+        run(client, &format!("FT.AGGREGATE {index} * LOAD * SORTBY 1 @n GROUPBY 1 @n"));
+        run(client, &format!("FT.SEARCH {index} * SORTBY n LIMIT 150 2"));
+    }
+    assert_eq!(count_cursor_rows(client, "h", "LOAD * SORTBY 1 @other"), 160);
 }
 
 #[test]

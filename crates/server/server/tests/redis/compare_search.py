@@ -13,6 +13,7 @@ before the rows of an aggregation, which Redis does not define.
 import argparse
 import collections
 import contextlib
+import itertools
 import json
 import signal
 import sys
@@ -22,7 +23,7 @@ from pathlib import Path
 from compare import ROOT, Server, quoted
 from resp import ErrorReply, value
 from search_differences import reason
-from search_requests import KEYS, PARAMETERS, Generator, counted
+from search_requests import KEYS, PARAMETERS, Generator, Request, counted
 
 ROUNDS = 50  # of each seed: a write, three searches and an aggregation
 
@@ -75,11 +76,14 @@ def ask(server, words):
     return value(server.connection.read(), lambda text: text.decode(errors="backslashreplace"))
 
 
-def answer(server, request):
+def answer(server, request, writes=()):
+    """Runs a request to its end, and sends `writes` after its first page."""
     names = [option[0] for option in request.options]
     try:
         reply = ask(server, words_of(request))
         replies = [reply if "WITHCURSOR" in names else (reply, 0)]
+        for words in writes:
+            ask(server, words)
         while cursor := replies[-1][1]:
             replies.append(ask(server, ["FT.CURSOR", "READ", "i", cursor]))
     except ErrorReply as error:
@@ -150,6 +154,19 @@ def cases(servers, seed):
             yield shrink(case, run) if differs(case) and not (case.theirs.error and reason(case)) else case
 
 
+def cursor_cases(servers):
+    """Yields cursors whose documents are deleted, or stop matching the query, after the first page."""
+    definition = "FT.CREATE i SCHEMA n NUMERIC SORTABLE t TAG".split()
+    documents = [["HSET", f"d{number}", "n", number, "t", "a", "x", number % 3] for number in range(12)]
+    for steps in ["LOAD *", "LOAD 1 @n,APPLY @n*2 AS m", "LOAD 2 @n @x,FILTER @x!=1", "LOAD 1 @x,GROUPBY 1 @x REDUCE COUNT 0 AS c"]:
+        request = Request("FT.AGGREGATE", ["@t:{a}"], [step.split() for step in f"{steps},WITHCURSOR COUNT 2".split(",")], 1)
+        for server in servers:
+            for words in [["HELLO", 2], ["FLUSHALL"], definition, *documents]:
+                ask(server, words)
+        writes = [["DEL", "d5", "d6"], ["HSET", "d8", "t", "b"]]
+        yield Case(definition, request, *(answer(server, request, writes) for server in servers))
+
+
 def report(seed, case):
     print(f"\n--- --first {seed} --seeds 1")
     for words in (case.definition, words_of(case.request)):
@@ -179,7 +196,7 @@ def main():
             # On a busy machine, Redis would return a part of the results.
             ask(servers[-1], ["FT.CONFIG", "SET", "TIMEOUT", 0])
         for seed in range(options.first, options.first + options.seeds):
-            for case in cases(servers, seed):
+            for case in itertools.chain(cursor_cases(servers) if seed == options.first else [], cases(servers, seed)):
                 outcome = (reason(case) or "UNKNOWN") if differs(case) else "both refuse" if case.ours.error else "equal"
                 outcomes[case.request.command][outcome] += 1
                 if outcome == "UNKNOWN":

@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use aryavarth_acl::spec::CommandProperties;
 use aryavarth_base::containment::contain_panic;
-use aryavarth_indexer::{IndexDefinition, command_error, run_as_shard_leader};
+use aryavarth_indexer::{CursorState, IndexDefinition, command_error, run_as_shard_leader};
 use aryavarth_keyspace::RequestOrigin;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_query::{
-    SearchDefaults, SearchKind, SlotCoverage, write_field_list, write_rows, write_search_results,
-    write_timeout_reply,
+    SearchDefaults, SearchKind, SearchResults, SlotCoverage, write_field_list, write_rows,
+    write_search_results, write_timeout_reply,
 };
 use aryavarth_resp::{Args, OwnedRequest, Reply, Value};
 use aryavarth_search_index::{DocumentCounts, IndexInfo};
@@ -21,6 +21,7 @@ use aryavarth_types::integer::parse_i64;
 use super::{IfMissing, find};
 use crate::command::Command;
 use crate::run::{ServerContext, ServerHandler};
+use crate::search::cursor::CursorReader;
 use crate::search::request::{
     IndexOperation, MALFORMED, SearchRequest, offload_search, query_all_shards, search_defaults,
 };
@@ -92,29 +93,34 @@ fn query(
     let owner = cx.session.current_login().clone();
     offload_search(cx, operation, (definition, args), reply, |search, server, reply| {
         let words = search.words.args();
-        let (request, running) = search.parse(words, server, search_defaults(server))?;
-        let found = match search.find_matches(server, (words, &request), &running) {
+        let defaults = search_defaults(server);
+        let (request, running) = search.parse(words, server, defaults)?;
+        let outcome = if let Some(options) = request.cursor() {
+            let reader = CursorReader { server, search, words, request: &request };
+            reader.open(&running).and_then(|mut rows| {
+                let page = reader.next_page(&mut rows, options.count, &running)?;
+                let rest = CursorState { words: search.words.clone(), defaults, rows };
+                let cursor = (search.definition.access_scope_hash(), options);
+                server.search.cursors.open(&server.data, cursor, owner, (page, rest), reply)
+            })
+        } else {
+            search.find_matches(server, (words, &request), &running).and_then(|found| {
+                let written = contain_panic("results", || match &request.kind {
+                    SearchKind::Search(listing) => write_search_results(listing, &found, reply),
+                    SearchKind::Aggregate(_) => write_rows(found.total, &found.rows, reply),
+                });
+                written.map_err(CommandError::from)
+            })
+        };
+        match outcome {
             Err(CommandError::SearchTimeout(_))
                 if server.config.snapshot().search_on_timeout == SearchTimeoutPolicy::Return =>
             {
                 write_timeout_reply(&request, reply);
-                return Ok(());
+                Ok(())
             }
-            outcome => outcome?,
-        };
-        match (&request.kind, request.cursor()) {
-            (SearchKind::Search(listing), _) => {
-                contain_panic("results", || write_search_results(listing, &found, reply))?
-            }
-            (SearchKind::Aggregate(_), None) => {
-                contain_panic("results", || write_rows(found.total, &found.rows, reply))?
-            }
-            (SearchKind::Aggregate(_), Some(options)) => {
-                let cursor = (search.definition.access_scope_hash(), options);
-                server.search.cursors.open(&server.data, cursor, owner, found, reply)?;
-            }
+            outcome => outcome,
         }
-        Ok(())
     })
 }
 
@@ -137,8 +143,14 @@ fn cursor(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
         }
         _ => return Err(CommandError::Syntax),
     };
-    cx.offload(reply, move |server, reply| {
-        server.search.cursors.read_next_page(name, &reader, count, reply)
+    let operation = IndexOperation::Aggregate;
+    offload_search(cx, operation, (index, args), reply, move |search, server, reply| {
+        server.search.cursors.read_next_page(name, &reader, count, reply, |state, count| {
+            let words = state.words.args();
+            let (request, running) = search.parse(words, server, state.defaults)?;
+            let pages = CursorReader { server, search, words, request: &request };
+            pages.next_page(&mut state.rows, count, &running)
+        })
     })
 }
 
@@ -250,15 +262,29 @@ fn part(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
             let indexer = &server.search;
             let definition = &search.definition;
             run_as_shard_leader(&server.data, shards, |part, queues| {
-                if matches!(operation, IndexOperation::Search | IndexOperation::Aggregate) {
+                if operation == IndexOperation::Search || operation.is_aggregation() {
+                    let (words, keys) = match operation {
+                        IndexOperation::Load => split_off_keys(words).ok_or(MALFORMED)?,
+                        _ => (words, Vec::new()),
+                    };
                     // Local defaults do not apply, because the requesting node passes its own
                     // settings in the arguments.
                     let (request, running) =
                         search.parse(words, server, SearchDefaults::UNLIMITED)?;
+                    let request = match operation {
+                        IndexOperation::Select => request.selection().ok_or(MALFORMED)?,
+                        _ => &request,
+                    };
                     let found = running.with_shards(queues).with_index(
                         indexer,
                         definition,
-                        |it, host| it.search(&request, part, host),
+                        |it, host| match operation {
+                            IndexOperation::Load => {
+                                let rows = it.load_rows(request, &keys, part, host)?;
+                                Ok(SearchResults { total: rows.len() as u64, rows })
+                            }
+                            _ => it.search(request, part, host),
+                        },
                     )?;
                     found.encode(reply);
                     return Ok(());
@@ -280,4 +306,12 @@ fn part(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
             })
         },
     )
+}
+
+/// Splits the arguments of [`IndexOperation::Load`] into the aggregation and the keys.
+fn split_off_keys(words: Args<'_>) -> Option<(Args<'_>, Vec<&[u8]>)> {
+    let last = words.len().checked_sub(1)?;
+    let count = usize::try_from(parse_i64(&words[last])?).ok()?;
+    let (aggregation, keys) = words.split_at(last.checked_sub(count).filter(|it| *it >= 2)?);
+    Some((aggregation, keys.iter().take(count).collect()))
 }
