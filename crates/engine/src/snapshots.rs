@@ -133,6 +133,12 @@ impl Snapshots {
         newest.is_some_and(|newest| !self.limits.is_invalidated(newest))
     }
 
+    /// Returns whether the file of any removed segment is still kept for a snapshot, which may have
+    /// ended in the meantime.
+    pub fn has_retained_segments(&self) -> bool {
+        !self.state().kept.is_empty()
+    }
+
     /// Retains a segment that was just removed from the manifest if a snapshot may need it. Returns
     /// whether it was retained.
     pub fn retain_segment_if_needed(&self, segment: &Arc<Segment>) -> bool {

@@ -18,6 +18,7 @@
 //! - No part is removed while there is a hold on a value in the victim, or if there has been one
 //!   since the part's live records were copied.
 //! - No part is removed while a reader borrows a value from the victim.
+//! - Snapshots that may refer to a part are invalidated before it is removed.
 //! - A file that has another hard link, for example from a backup, is never truncated.
 //! - A write batch may be split, because a sealed segment is synced and applied, so recovery keeps
 //!   the records before the new end. This includes the entries of a replicated log, because no log
@@ -25,11 +26,11 @@
 
 use std::ops::Range;
 
-use super::Compactor;
 use super::choose::{OutputConstraint, SegmentSurvey, VictimSegment};
 use super::compressor::OutputSegmentAction;
 use super::disposition::{OriginTracker, can_discard_corrupt_range};
 use super::survivors::{CompactionWriter, CopyDecision, STEP_BYTES};
+use super::{CompactionGoal, Compactor};
 use crate::error::{Error, Result};
 use crate::ids::Sequence;
 use crate::log::Segment;
@@ -64,10 +65,11 @@ impl CompactionWriter {
         &mut self,
         compactor: &Compactor,
         VictimSegment { segment: victim, output }: &VictimSegment,
+        effort: CompactionGoal,
     ) -> Result<Option<u64>> {
         // Fail early if the segment cannot be truncated after its records are copied. Copying would
         // then use up the disk reserve without freeing any space.
-        if !compactor.segments.may_truncate(victim) || !reclaim::wait_for_slow_readers() {
+        if !may_remove_part(compactor, victim, effort) || !reclaim::wait_for_slow_readers() {
             return Err(Error::DiskFull { path: victim.path.clone() });
         }
         let open = self.output.as_ref().map(|open| &*open.segment);
@@ -76,12 +78,17 @@ impl CompactionWriter {
             self.close_output(&compactor.segments)?;
         }
         self.claim = SpaceClaim::Compaction;
-        let rewritten = self.rewrite_parts(compactor, victim);
+        let rewritten = self.rewrite_parts(compactor, victim, effort);
         self.claim = SpaceClaim::Growth;
         rewritten
     }
 
-    fn rewrite_parts(&mut self, compactor: &Compactor, victim: &Segment) -> Result<Option<u64>> {
+    fn rewrite_parts(
+        &mut self,
+        compactor: &Compactor,
+        victim: &Segment,
+        effort: CompactionGoal,
+    ) -> Result<Option<u64>> {
         let Some(mut places) = split_points(compactor, victim)? else { return Ok(None) };
         let mut copied = 0;
         while let Some(last) = places.pop() {
@@ -91,7 +98,8 @@ impl CompactionWriter {
             while let Some(earlier) = places.pop_if(|place| end - place.offset <= space) {
                 start = earlier;
             }
-            copied += self.rewrite_part(compactor, victim, start.offset..end, start.origins)?;
+            copied +=
+                self.rewrite_part(compactor, victim, start.offset..end, start.origins, effort)?;
         }
         Ok(Some(copied))
     }
@@ -102,12 +110,13 @@ impl CompactionWriter {
         victim: &Segment,
         part: Range<u64>,
         mut origins: OriginTracker,
+        effort: CompactionGoal,
     ) -> Result<u64> {
         let floor = SegmentSurvey::from_segments(&compactor.segments).oldest_creation_sequence();
         let holds = victim.total_value_holds();
         let is_held = || {
             let has_new_reference = victim.total_value_holds() != holds || !victim.is_compactable();
-            has_new_reference || !compactor.segments.may_truncate(victim)
+            has_new_reference || !may_remove_part(compactor, victim, effort)
         };
         let full = || Err(Error::DiskFull { path: victim.path.clone() });
         if is_held() {
@@ -159,6 +168,15 @@ impl CompactionWriter {
         compactor.segments.truncate_sealed_segment(victim, part.start)?;
         Ok(copied)
     }
+}
+
+/// Returns whether `victim` may be truncated now. Routine compaction gives way to snapshots, but
+/// compaction that makes room for writes does not. Otherwise, a reader that keeps taking new
+/// snapshots could prevent all removals on a full disk.
+fn may_remove_part(compactor: &Compactor, victim: &Segment, effort: CompactionGoal) -> bool {
+    let is_urgent = matches!(effort, CompactionGoal::ForWrites | CompactionGoal::ForRemoves);
+    compactor.segments.may_truncate(victim)
+        && (is_urgent || !compactor.segments.snapshots.has_active_snapshots())
 }
 
 /// Returns how many bytes of a segment can be rewritten in the next step.
@@ -300,6 +318,34 @@ mod tests {
                 compacted.unwrap();
                 assert!(store.stats().log_bytes < 200_000 && call > 100, "{call} calls");
                 break;
+            }
+        }
+    }
+
+    #[test]
+    fn new_snapshots_do_not_keep_a_full_disk_from_being_freed() {
+        // With 100 keys left, the segment is rewritten in parts. With none, it is removed at once.
+        for removed in [100, 200] {
+            let disk = SimDisk::new();
+            let store = open_with_one_segment(&disk);
+            (0..200_u8).for_each(|key| store.set([key], [key; 2000]).unwrap());
+            (0..removed).for_each(|key: u8| _ = store.remove([key]).unwrap());
+            store.close().unwrap();
+            let disk = disk.crashed_image(CrashPlan::KillProcess);
+            disk.fill();
+            let store = open_with_one_segment(&disk);
+            let used = || disk.files().iter().map(|(_, bytes)| *bytes).sum::<u64>();
+            let before = used();
+            let mut snapshots = Vec::new();
+            let is_enough = || {
+                snapshots.push(store.snapshot().unwrap());
+                false
+            };
+            store.core().compactor.reclaim_space(CompactionGoal::ForRemoves, is_enough).unwrap();
+            assert!(used() + 100_000 < before, "{removed} removed: {} of {before}", used());
+            assert!(snapshots[1].is_invalidated());
+            for key in 0..200_u8 {
+                assert_eq!(store.contains([key]).unwrap(), key >= removed);
             }
         }
     }

@@ -54,7 +54,8 @@ impl CompactionWriter {
         if let Err(Error::DiskFull { .. }) = rewritten {
             self.discard_buffer();
             let reached = rewriting.advance_to(victim.segment.end_offset());
-            rewritten = reached.and_then(|()| self.rewrite_incrementally(compactor, victim));
+            rewritten =
+                reached.and_then(|()| self.rewrite_incrementally(compactor, victim, effort));
         }
         if let Err(error) = &rewritten
             && (error.is_unreadable() || error.is_corruption())

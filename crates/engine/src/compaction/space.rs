@@ -167,11 +167,9 @@ impl Compactor {
         if is_done() {
             return Ok(ReclaimOutcome::Enough);
         }
-        if self.segments.snapshots.has_active_snapshots() {
-            // Writes take priority over snapshots, so end all snapshots to release the files that
-            // they retain.
-            self.segments.snapshots.invalidate_all();
-            self.segments.delete_retired_segment_files();
+        let snapshots = &self.segments.snapshots;
+        if snapshots.has_active_snapshots() || snapshots.has_retained_segments() {
+            self.end_snapshots();
             let is_freed = self.wait_for_file_reclamation();
             if is_done() {
                 return Ok(ReclaimOutcome::Enough);
@@ -221,6 +219,12 @@ impl Compactor {
             survivors.seal(&self.segments)?;
         }
         Ok(ReclaimOutcome::Over)
+    }
+
+    /// Ends all snapshots and deletes the files that they retain, because writes take priority.
+    fn end_snapshots(&self) {
+        self.segments.snapshots.invalidate_all();
+        self.segments.delete_retired_segment_files();
     }
 
     /// Returns whether so little garbage remains that compaction cannot make room for a rejected
@@ -283,6 +287,9 @@ impl Compactor {
                 compacted => compacted?,
             }
             drop((survey, victim, survivors));
+            if self.segments.snapshots.has_retained_segments() {
+                self.end_snapshots();
+            }
             let is_freed = self.wait_for_file_reclamation();
             drop(loan);
             if is_done() {

@@ -313,19 +313,19 @@ impl Segments {
     }
 
     /// Returns whether a segment's file may be truncated. This requires that no value is borrowed
-    /// from the segment, that no snapshot exists, and that the file has no other hard link, such as
-    /// one from a backup.
+    /// from the segment, and that the file has no other hard link, such as one from a backup.
     ///
     /// Call this only after all earlier readers have finished.
     pub fn may_truncate(&self, segment: &Segment) -> bool {
-        !segment.is_pinned()
-            && !self.snapshots.has_active_snapshots()
-            && self.disk.links(&segment.path).ok() == Some(1)
+        !segment.is_pinned() && self.disk.links(&segment.path).ok() == Some(1)
     }
 
-    /// Truncates a sealed segment. The records after `end` must no longer be needed.
+    /// Truncates a sealed segment. The records after `end` must no longer be needed, except by
+    /// existing snapshots, which are invalidated. A snapshot that begins later cannot reach those
+    /// records, because no index refers to them any more.
     pub fn truncate_sealed_segment(&self, segment: &Segment, end: u64) -> Result<()> {
         let capacity = segment.file().length();
+        self.snapshots.invalidate_all();
         segment.truncate_logical_end(end);
         self.save_manifest()?;
         // Wait for readers that started before the end offset was moved.
