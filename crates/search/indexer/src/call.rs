@@ -37,6 +37,10 @@ use crate::key_scan::scan_keys;
 use crate::live::LiveIndex;
 use crate::supervisor::IndexingContext;
 
+/// Maximum number of times that a search restarts because the store has ended its snapshot, which
+/// happens when space is reclaimed on a full disk.
+const MAX_RESTARTS: usize = 3;
+
 /// The connection state that a search command needs while it runs on another thread.
 pub struct SearchCall {
     pub client: Arc<ClientFlags>,
@@ -222,6 +226,7 @@ impl RunningSearch<'_> {
             Some(_) => live.usage.pacer.record_search(self.call.began),
             None => run_unmetered(|| live.await_graph_repairs(self))?,
         }
+        let mut restarts = 0;
         loop {
             let reading = run_unmetered(|| live.catch_up_and_lock(self))?;
             let host = Documents { running: self, moment: Some((&reading.moment, live)) };
@@ -236,7 +241,14 @@ impl RunningSearch<'_> {
                 // Report an exceeded limit even if the search succeeded, because the search may
                 // have treated the resulting error as a missing value.
                 let found = self.refusal.get().map_or(found?, |it| Err(it.clone().into()));
-                return found.map_err(|it| self.failed_read.take().unwrap_or(it.into()));
+                match found.map_err(|it| self.failed_read.take().unwrap_or(it.into())) {
+                    Err(IndexerError::Store(aryavarth::Error::SnapshotEnded))
+                        if restarts < MAX_RESTARTS =>
+                    {
+                        restarts += 1
+                    }
+                    outcome => return outcome,
+                }
             }
         }
     }
