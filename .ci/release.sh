@@ -3,7 +3,7 @@
 # Builds target/artifacts, and runs each artifact on a system without a Rust toolchain.
 release() {
     need_containers
-    need_programs mmdebstrap strip:binutils
+    need_programs mmdebstrap strip:binutils python3 gcc
     need_conda helm kubernetes-helm
     install_once minimal-debian minimal_debian "$TOOLS/minimal-debian"
     PATH=$TOOLS/helm/bin:$PATH
@@ -43,6 +43,6 @@ workflows() {
     need_conda actionlint actionlint=1.7 shellcheck
     PATH=$TOOLS/actionlint/bin:$PATH
     actionlint -verbose .github/workflows/*.yml
-    shellcheck --external-sources --source-path deploy \
+    shellcheck --external-sources --source-path deploy deploy/profile-guided-{build,rustc} \
         deploy/{release,archive,debian-package,fill-root,licenses,shipped.sh,test-release,test-installation}
 }

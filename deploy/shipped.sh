@@ -1,4 +1,4 @@
-# Helpers sourced by `release`, `archive`, `debian-package` and `image`.
+# Helpers sourced by `release`, `profile-guided-build`, `archive`, `debian-package` and `image`.
 # shellcheck shell=bash disable=SC2034
 
 deploy=$(dirname "$(realpath "${BASH_SOURCE[0]}")")

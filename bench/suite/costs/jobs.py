@@ -36,12 +36,17 @@ def started(workspace, setup):
             yield server.process, server.port
 
 
+def work_off(workspace, port, program, jobs):
+    """Runs the program of a queue until it has completed the jobs, and returns its output."""
+    variables = {**os.environ, **workspace.tools.queues, "REDIS_URL": f"redis://127.0.0.1:{port}", "JOBS": str(jobs)}
+    return workspace.output_of(workspace.start_client(program, env=variables), timeout=600)
+
+
 def run(workspace, setup, program, count=JOBS):
     jobs = workspace.scaled(count)
     with started(workspace, setup) as (process, port):
-        variables = {**os.environ, **workspace.tools.queues, "REDIS_URL": f"redis://127.0.0.1:{port}", "JOBS": str(jobs)}
         cpu, written = machine.exact_cpu_seconds(process), machine.written_bytes(process)
-        output = workspace.output_of(workspace.start_client(program, env=variables), timeout=600)
+        output = work_off(workspace, port, program, jobs)
         cpu, written = machine.exact_cpu_seconds(process) - cpu, machine.written_bytes(process) - written
     enqueuing, working = map(float, output.split()[-2:])
     return jobs / enqueuing, jobs / working, cpu / jobs * 1e6, written / jobs

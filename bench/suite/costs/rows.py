@@ -60,8 +60,8 @@ def encode(line):
 class Subjects:
     """Values of one size, and the state of the placeholders of their commands."""
 
-    def __init__(self, keys, size):
-        self.keys, self.size, self.random = keys, size, random.Random(1)
+    def __init__(self, keys, size, seed=1):
+        self.keys, self.size, self.random = keys, size, random.Random(seed)
         self.key = self.index = self.operations = 0
 
     def below(self, end):
