@@ -116,6 +116,8 @@ goals() {
 # Fails if a common command takes more instructions than its limit in bench/suite/costs/instructions.py.
 instruction_counts() {
     need_programs python3 strace valgrind
+    need_bullmq
+    need_sidekiq
     cargo build --profile dist --locked
     bench/costs.py instructions "$TARGET/dist/aryavarth-server" --quick --dir "$SCRATCH"
 }

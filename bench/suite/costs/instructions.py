@@ -3,14 +3,16 @@
 Unlike times, these counts hardly depend on the load of the machine. They exclude the kernel and background threads.
 """
 
+import contextlib
 import os
 import re
 import shutil
 import subprocess
+import sys
 
 from ..connection import fail
 from ..servers import OURS, REDIS, Server, with_log
-from . import print_header, print_row
+from . import jobs, print_header, print_row
 from .commands import PIPELINE, pipelines
 from .pipelines import send
 from .rows import Subjects, sections
@@ -32,39 +34,69 @@ ROWS = [
 WITHOUT_PRCTL = "strace -D -o /dev/null -e trace=prctl -e inject=prctl:error=EINVAL".split()
 # The profile of the thread that serves requests mentions one of these functions.
 SERVING = re.compile("worker::Worker::|processCommand")
+SCRIPTING = re.compile("luaV_execute")
+# The queue retains this many completed jobs, so after the warm-up each job also removes an old one.
+JOBS, JOB_LIMIT = 1000, 900
 
 
 def control(server, option):
     subprocess.run(["callgrind_control", option, str(server.process.pid)], check=True, capture_output=True)
 
 
-def count(workspace, setup, kind, size, row):
-    """Returns the thousands of instructions for one operation, on a fresh server."""
+@contextlib.contextmanager
+def profiled(workspace, setup):
+    """Yields a fresh server under Valgrind, which is not counting yet, and the directory of its profiles."""
     profiles = workspace.fresh_directory()
     valgrind = ["valgrind", "--tool=callgrind", "--separate-threads=yes", "--instr-atstart=no"]
     launcher = [*WITHOUT_PRCTL, *valgrind, f"--callgrind-out-file={profiles}/out"]
+    with Server(workspace, setup, launcher=launcher) as server:
+        yield server, profiles
+        control(server, "--dump")
+
+
+def totals(profiles, functions, name):
+    """Returns the instructions of each thread that ran one of the functions. Copies the largest profile to $PROFILES."""
+    texts = {path: path.read_text(errors="replace") for path in profiles.glob("out.*")}
+    found = {path: int(re.search(r"totals: (\d+)", text)[1]) for path, text in texts.items() if functions.search(text)}
+    if not found:
+        fail(f"no thread ran {functions.pattern}; the program needs its symbols")
+    if kept := os.environ.get("PROFILES"):
+        shutil.copy(max(found, key=found.get), f"{kept}/{name}.out")
+    return found.values()
+
+
+def count(workspace, setup, kind, size, row):
+    """Returns the thousands of instructions for one operation."""
     subjects = Subjects(KEYS, size)
-    with Server(workspace, setup, launcher=launcher) as server, server.connect() as client:
+    with profiled(workspace, setup) as (server, profiles), server.connect() as client:
         send(client, subjects.fill(next(section.fills for section in sections() if section.name == kind)))
         send(client, pipelines(subjects, row, PIPELINES))
         control(server, "--instr=on")
         send(client, pipelines(subjects, row, PIPELINES))
-        control(server, "--dump")
-    texts = {path: path.read_text(errors="replace") for path in profiles.glob("out.*")}
-    total, path = max((int(re.search(r"totals: (\d+)", text)[1]), path) for path, text in texts.items() if SERVING.search(text))
-    if kept := os.environ.get("PROFILES"):
-        shutil.copy(path, f"{kept}/{setup.program}-{row.split()[0]}-{size}.out")
-    return total / (PIPELINES * PIPELINE) / 1000
+    return max(totals(profiles, SERVING, f"{setup.program}-{row.split()[0]}-{size}")) / (PIPELINES * PIPELINE) / 1000
+
+
+def count_job(workspace, setup):
+    """Returns the thousands of instructions to enqueue and complete a BullMQ job, in all threads that run scripts."""
+    with profiled(workspace, setup) as (server, profiles):
+        jobs.work_off(workspace, server.port, jobs.QUEUES["BullMQ"], JOBS)
+        control(server, "--instr=on")
+        jobs.work_off(workspace, server.port, jobs.QUEUES["BullMQ"], JOBS)
+    threads = totals(profiles, SCRIPTING, f"{setup.program}-BullMQ")
+    # Valgrind can slow a script down so much that the server restarts it on another thread.
+    if (moved := 1 - max(threads) / sum(threads)) > 0.02:
+        print(f"warning: {moved:.0%} of the instructions ran on other threads, so restarts inflate the count", file=sys.stderr)
+    return sum(threads) / JOBS / 1000
 
 
 def measure(workspace, options):
     print_header("thousands of instructions", "here", "Redis", "limit")
     exceeded = []
-    for kind, size, row, limit in ROWS:
-        name = f"{kind} {size} {row}"
+    rows = [(f"{kind} {size} {row}", count, (kind, size, row), limit) for kind, size, row, limit in ROWS]
+    for name, counter, arguments, limit in [*rows, ("BullMQ job", count_job, (), JOB_LIMIT)]:
         if re.search(options.only, name):
-            ours = count(workspace, with_log(OURS, "everysec"), kind, size, row)
-            peer = None if options.quick else count(workspace, with_log(REDIS, "everysec"), kind, size, row)
+            ours = counter(workspace, with_log(OURS, "everysec"), *arguments)
+            peer = None if options.quick else counter(workspace, with_log(REDIS, "everysec"), *arguments)
             print_row(f"`{name}`", ours, peer, limit)
             exceeded += [name] * (ours > limit)
     if exceeded:
