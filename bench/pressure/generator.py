@@ -2,7 +2,7 @@
 
 import subprocess
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, Optional
 
 from container import Failed
 
@@ -13,6 +13,7 @@ class Report(NamedTuple):
     requests: float
     errors: float
     missing: float
+    p999_ms: Optional[float] = None
 
 
 class Generator:

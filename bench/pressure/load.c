@@ -1,14 +1,17 @@
-// A closed-loop load generator. One thread of Python would be slower than the servers.
+// A load generator, closed-loop by default. One thread of Python would be slower than the servers.
 //
-//   load [-v BYTES] [-r RATE] [-i SECONDS] [-f] PORT WORK KEYS CLIENTS PIPELINE SECONDS
+//   load [-v BYTES] [-r RATE [-o]] [-i SECONDS] [-f] PORT WORK KEYS CLIENTS PIPELINE SECONDS
 //
 //   -v  length of string values; by default about 500 bytes
 //   -r  maximum number of requests a second
+//   -o  open loop: RATE * SECONDS requests are due at fixed times, from which their latency counts,
+//       so that a stall also affects the requests that had to wait for a free connection
 //   -i  prints a report at this interval, instead of one at the end
 //   -f  sends READONLY first, so that a follower answers from its own copy
 //
 // WORK is a name in WORKS. A finite work ends after KEYS requests, and each work after SECONDS.
-// A report has: requests a second, p99 in ms, requests, errors, missing values.
+// A report has: requests a second, p99 in ms, requests, errors, missing values, p99.9 in ms.
+#define _GNU_SOURCE
 #include <arpa/inet.h>
 #include <inttypes.h>
 #include <math.h>
@@ -19,6 +22,7 @@
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/prctl.h>
 #include <time.h>
 #include <unistd.h>
 
@@ -27,6 +31,7 @@ enum {
   SLACK = 1024,        // bytes of a request or a reply besides a value of a given length
   MIN_BUFFER = 1 << 20,
   MAX_SAMPLES = 1 << 23,
+  MAX_BACKLOG_SECONDS = 120,
 };
 
 static uint64_t keys, random_state;
@@ -180,8 +185,9 @@ static void report(void) {
   double took = now() - tally.since;
   qsort(waits, tally.samples, sizeof *waits, ascending);
   double p99 = tally.samples ? waits[tally.samples * 99 / 100] : took;
-  printf("%.0f %.2f %ld %ld %ld\n", tally.replies / took, p99 * 1e3, tally.replies, tally.errors,
-      tally.missing);
+  double p999 = tally.samples ? waits[tally.samples * 999 / 1000] : took;
+  printf("%.0f %.2f %ld %ld %ld %.2f\n", tally.replies / took, p99 * 1e3, tally.replies,
+      tally.errors, tally.missing, p999 * 1e3);
   fflush(stdout);
   memset(&tally, 0, sizeof tally);
   tally.since = now();
@@ -240,14 +246,16 @@ static long receive(struct client *client, long capacity) {
 
 int main(int argc, char **argv) {
   double rate = 0, interval = INFINITY;
-  bool reads_follower = false;
-  for (int option; (option = getopt(argc, argv, "v:r:i:f")) != -1;) {
+  bool reads_follower = false, is_open_loop = false;
+  for (int option; (option = getopt(argc, argv, "v:r:i:fo")) != -1;) {
     if (option == 'v') value_bytes = atoi(optarg);
     else if (option == 'r') rate = atof(optarg);
     else if (option == 'i') interval = atof(optarg);
     else if (option == 'f') reads_follower = true;
+    else if (option == 'o') is_open_loop = true;
     else return 2;
   }
+  if (is_open_loop && !rate) fail("-o needs -r");
   if (argc - optind != 6) fail("expected PORT WORK KEYS CLIENTS PIPELINE SECONDS");
   argv += optind;
   const struct work *work = find_work(argv[1]);
@@ -269,26 +277,34 @@ int main(int argc, char **argv) {
 
   uint64_t sent = 0, answered = 0, total = work->is_finite ? keys : UINT64_MAX;
   double end = (tally.since = now()) + atof(argv[5]), next_send = tally.since;
+  if (is_open_loop) {
+    total = rate * atof(argv[5]);
+    end += MAX_BACKLOG_SECONDS;
+    prctl(PR_SET_TIMERSLACK, 1);
+  }
   while (now() < end && answered < total) {
     // After a stall, the rate may exceed its cap only briefly.
-    next_send = fmax(next_send, now() - 0.1);
+    if (!is_open_loop) next_send = fmax(next_send, now() - 0.1);
     for (struct client *client = clients; client < clients + count; client++) {
       if (client->awaited || (rate && next_send > now())) continue;
       long length = 0;
       for (; client->awaited < pipeline && sent < total; client->awaited++) {
         length += work->request(output + length, sent++);
       }
+      client->sent_at = is_open_loop ? next_send : now();
       if (rate) next_send += client->awaited / rate;
-      client->sent_at = now();
       if (length && write(client->socket, output, length) != length) fail("cannot send");
     }
-    poll(fds, count, rate ? 1 : 100);
+    double timeout = rate ? 0.001 : 0.1;
+    bool can_send = sent < total && sent - answered < count;
+    if (is_open_loop && can_send) timeout = fmin(timeout, fmax(0, next_send - now()));
+    ppoll(fds, count, &(struct timespec){.tv_nsec = timeout * 1e9}, NULL);
     for (int i = 0; i < count; i++) {
       if (fds[i].revents) answered += receive(&clients[i], capacity);
     }
     // The last report must not cover only a moment.
     if (now() - tally.since >= interval && now() + interval / 2 < end && answered < total) report();
   }
-  if (work->is_finite) tally.errors += total - answered;
+  if (work->is_finite || is_open_loop) tally.errors += total - answered;
   report();
 }

@@ -20,7 +20,7 @@ PICTURED = {
     "bullmq": "BullMQ",
     "sidekiq": "Sidekiq",
 }
-LISTED = ["bullmq", "sidekiq", "memory", "get-zipf", "get-uniform", "restart", "failover-stalled", "power-defaults", "set-1"]
+LISTED = ["bullmq", "sidekiq", "p99", "p99.9", "memory", "get-zipf", "get-uniform", "restart", "failover-stalled", "power-defaults", "set-1"]
 # The parts in the plot, and their headings there.
 PLOTTED = {
     "defaults": "Default settings: only Aryavarth syncs",
@@ -54,7 +54,7 @@ def origin(part):
     cpu = machine["cpu"].replace(" Processor", "")
     busy = f" **Other work used {machine['busy_percent']} % of the CPUs.**" * (machine["busy_percent"] > 10)
     return (
-        f"Commit `{run['commit']}`, {run['date']}, medians of {run['runs']} runs. {machine['cores']} cores of {cpu}, "
+        f"Commit `{run['commit']}`, {run['build']} build, {run['date']}, medians of {run['runs']} runs. {machine['cores']} cores of {cpu}, "
         f"{machine['memory_gb']} GB, {machine['file_system']} with {machine['syncs_per_second']:,} syncs per second.{busy}"
     )
 
@@ -101,7 +101,7 @@ def swap(part):
 def opening(part):
     """The first block of README.md."""
     columns, rows, run = [it["name"] for it in part["contestants"]], part["rows"], part["run"]
-    listed = [rows[key] for key in LISTED]
+    listed = [rows[key] for key in LISTED if key in rows]
     cells = [[row["label"], *(amount(row, it) for it in columns), ratio_cell(ratio(part, row, columns[0]))] for row in listed]
     peer = columns[1]
     legend = (
@@ -112,7 +112,7 @@ def opening(part):
     )
     method = (
         f"{part['setup']} Each result is the median of {run['runs']} interleaved runs on {run['machine']['cores']} cores, "
-        f"measured at commit `{run['commit']}` ({run['date']}). "
+        f"measured with the {run['build']} build of commit `{run['commit']}` ({run['date']}). "
         f"See the [methodology and full results]({PAGE}#gains-and-losses), which also cover Kvrocks, etcd and embedded stores."
     )
     picture = f"![Bar charts of the results in the table below]({PICTURE})"

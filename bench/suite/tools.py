@@ -20,6 +20,8 @@ PEERS = {
     # The version that the crate librocksdb-sys in Cargo.lock has bindings for.
     "rocksdb": ("rocksdb-11.8", "rocksdb=11.8.1=*_default"),
 }
+# Each build of the server is in the folder of that name below target.
+BUILDS = ("profile-guided", "dist")
 SEARCH_MODULE_SHA256 = "731aef82610d2943838a88211a8935487f2f64fbf65803a2d39353a5736c9a82"
 JSON_MODULE_SHA256 = "5ff4e2ff0aea8003f065264534bf6596cd3654743c75936d6f6b8a2bece7d7ac"
 INSTALL = 'cannot_run() { echo "$*" >&2; exit 1; }; source .ci/install.sh; "$@"'
@@ -64,14 +66,16 @@ def version(program):
 class Tools:
     """Each property is the path of a program that is ready."""
 
-    def __init__(self, programs=None):
-        self.programs = programs
+    def __init__(self, programs=None, build="dist"):
+        self.programs, self.build = programs, build
 
     @cached_property
     def aryavarth(self):
-        if not self.programs:
+        if not self.programs and self.build == "dist":
             build(ROOT, TARGET, "--profile", "dist")
-        program = Path(self.programs or TARGET / "dist").resolve() / "aryavarth-server"
+        elif not self.programs and subprocess.run([ROOT / "deploy/profile-guided-build"]).returncode:
+            fail("the profile-guided build failed; `--build dist` measures an ordinary one")
+        program = Path(self.programs or TARGET / self.build).resolve() / "aryavarth-server"
         return program if os.access(program, os.X_OK) else fail(f"there is no program {program}")
 
     @cached_property

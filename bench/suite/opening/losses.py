@@ -5,6 +5,7 @@ import itertools
 import random
 import signal
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 from harness import replicated
 from harness.protocol import ask
@@ -65,8 +66,11 @@ def failovers(workspace, setups, _seconds):
     for order in workspace.turns(setups):
         for fault in (killed, stalled):
             figure = Figure(f"failover-{fault.__name__}", f"lost in a failover from a {fault.__name__} leader; all sync each write", WRITES)
-            for setup in order:
-                yield figure, setup, lost_in_failover(workspace, setup, fault)
+            # A failover consists mostly of waiting for timeouts, so the systems run concurrently.
+            with ThreadPoolExecutor() as threads:
+                losses = [threads.submit(lost_in_failover, workspace, setup, fault) for setup in order]
+            for setup, lost in zip(order, losses):
+                yield figure, setup, lost.result()
 
 
 def lost_in_failover(workspace, setup, fault):
