@@ -83,6 +83,13 @@ counted_memory() {
     marked_tests 'needs an optimised build' --release --test memory
 }
 
+# Fails if the work or the memory of the server grows much faster than its input.
+scaling() {
+    need_programs python3 strace valgrind gcc pkg-config
+    build_optimised
+    tests/scaling/run "$TARGET/release/aryavarth-server"
+}
+
 # Runs the tests that need root to create network namespaces, control groups and mounts, change file owners, or delay syncs with
 # strace.
 root_tests() {
