@@ -26,6 +26,8 @@ pub enum RuleError {
     Database,
     /// The user's patterns would be too expensive to match.
     Cost,
+    /// The request or the user would have too many rules.
+    TooMany,
 }
 
 impl fmt::Display for RuleError {
@@ -52,6 +54,7 @@ impl fmt::Display for RuleError {
             RuleError::FirstArgument => "Allowing first-arg of a subcommand is not supported",
             RuleError::Database => "The provided database ID is out of range",
             RuleError::Cost => "The patterns of the user are too many or too complex",
+            RuleError::TooMany => "The user has too many rules",
         })
     }
 }

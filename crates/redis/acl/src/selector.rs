@@ -380,6 +380,10 @@ impl Selector {
         patterns.map(|pattern| pattern.estimated_match_cost(name_length)).sum()
     }
 
+    pub(super) fn command_rule_count(&self) -> usize {
+        self.rules.len()
+    }
+
     pub fn has_key_patterns(&self) -> bool {
         !self.patterns.is_empty()
     }

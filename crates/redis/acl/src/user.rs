@@ -11,6 +11,12 @@ use crate::spec::CommandList;
 /// user's patterns. Matching a name of this length against all of the user's patterns should take
 /// at most about a millisecond.
 const LONG_NAME: usize = 1024;
+/// Maximum number of rules in one request, including those inside selectors. The limit is needed
+/// because each rule is compared with the rules that the user already has.
+const MAX_RULES_PER_REQUEST: usize = 16_384;
+/// Maximum total number of passwords, selectors and command rules that clients can give a user.
+/// Logins and permission checks search these linearly.
+const MAX_RULES_PER_USER: usize = 4096;
 
 /// Distinguishes users that had the same name at different times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -155,17 +161,27 @@ impl User {
     }
 
     /// Like [`apply_rules`](User::apply_rules), but also limits the cost of matching the user's
-    /// patterns. A user that was loaded from a file may already exceed the limit. Such a user can
-    /// still be changed, as long as the cost does not grow.
+    /// patterns, and the number of its other rules. A user that was loaded from a file may already
+    /// exceed a limit. Such a user can still be changed, as long as the excess does not grow.
     pub(super) fn apply_client_rules<R: AsRef<[u8]>>(
         &mut self,
         rules: &[R],
         commands: CommandList,
     ) -> Result<(), SetUserError> {
+        let mut words = rules.iter().flat_map(|rule| rule.as_ref().split(u8::is_ascii_whitespace));
+        if let Some(excess) = words.nth(MAX_RULES_PER_REQUEST) {
+            return Err(SetUserError::Rule(to_string_lossy(excess), RuleError::TooMany));
+        }
+        let max_rules = self.rule_count().max(MAX_RULES_PER_USER);
         let most = self.steps().max(STEPS_PER_MILLISECOND);
         // Check the cost limit after every rule rather than only at the end. This also bounds the
         // time spent searching for duplicate patterns.
-        let check = |user: &User| if user.steps() <= most { Ok(()) } else { Err(RuleError::Cost) };
+        let check = |user: &User| {
+            if user.rule_count() > max_rules {
+                return Err(RuleError::TooMany);
+            }
+            if user.steps() <= most { Ok(()) } else { Err(RuleError::Cost) }
+        };
         self.apply_checked(rules, commands, check)
     }
 
@@ -183,6 +199,12 @@ impl User {
         let has_all_keys = self.all_selectors().all(Selector::allows_all_keys);
         self.opens_all_keys = self.unrestricted || has_all_keys;
         Ok(())
+    }
+
+    /// Returns the total number of passwords, additional selectors and command rules.
+    fn rule_count(&self) -> usize {
+        let command_rules: usize = self.all_selectors().map(Selector::command_rule_count).sum();
+        self.passwords.len() + self.selectors.len() + command_rules
     }
 
     /// Returns the cost, in steps, of matching a long name against all of the user's patterns.

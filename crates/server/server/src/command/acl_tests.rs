@@ -57,6 +57,21 @@ fn a_stored_user_may_have_more_patterns_than_a_client_can_add() {
 }
 
 #[test]
+fn a_client_cannot_give_a_user_unlimited_rules() {
+    let acl = AclStore::new(registry::specs());
+    let draft =
+        |rules: &[String]| acl.preview_user_with_rules(b"alice", UserUpdateBase::New, rules);
+    // Each of these selectors counts as four rules.
+    let full = vec!["(+get +set +del)".to_owned(); 1024];
+    draft(&full).unwrap();
+    let with_password = [full, vec![">secret".to_owned()]].concat();
+    let long_selector = vec![format!("({})", "~a ".repeat(20_000))];
+    for rules in [with_password, long_selector] {
+        assert!(matches!(draft(&rules), Err(SetUserError::Rule(_, RuleError::TooMany))));
+    }
+}
+
+#[test]
 fn only_a_lost_permission_that_a_command_may_use_revokes_it() {
     for (change, command, is_kept) in [
         (">other off +del ~c* &more", "exec", true),
