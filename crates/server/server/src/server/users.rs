@@ -5,6 +5,8 @@
 //!  or `user` lines ─▶ AclStore    requirepass replaces the passwords of `default`
 //! ```
 
+use std::collections::BTreeSet;
+
 use aryavarth_acl::{AclStore, UserSaveScope};
 use aryavarth_connections::clients::ClientId;
 use aryavarth_settings::{AclUserDefinition, Config, SettingOrigin, warn_if_world_readable};
@@ -43,7 +45,8 @@ impl Server {
     /// Closes the connections of deleted users, except for the client `exempt_client`.
     pub(crate) fn disconnect_deleted_users(&self, exempt_client: Option<ClientId>) {
         let names = self.acl.usernames();
-        let is_user = |name: &str| names.iter().any(|known| String::from_utf8_lossy(known) == name);
+        let names = BTreeSet::from_iter(names.iter().map(|name| String::from_utf8_lossy(name)));
+        let is_user = |name: &str| names.contains(name);
         for client in self.clients.all() {
             let orphan = !is_user(&client.names().user);
             if orphan && Some(client.id()) != exempt_client {
