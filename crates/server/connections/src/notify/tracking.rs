@@ -93,7 +93,7 @@ struct Tracker {
     /// The client to which invalidations are redirected, if any.
     target: Option<Arc<Client>>,
     /// The key prefixes that the client tracks in `BCAST` mode.
-    prefixes: BTreeSet<Arc<[u8]>>,
+    prefixes: Arc<BTreeSet<Arc<[u8]>>>,
 }
 
 /// Tracking table statistics reported by `INFO`.
@@ -152,7 +152,7 @@ impl KeyTracking {
         client.tracks_prefixes.store(false, Ordering::Relaxed);
         let mut table = self.table.lock();
         let stopped = table.trackers.remove(&client.id);
-        for prefix in stopped.into_iter().flat_map(|tracker| tracker.prefixes) {
+        for prefix in stopped.into_iter().flat_map(|it| Arc::unwrap_or_clone(it.prefixes)) {
             if let Some(clients) = table.prefixes.get_mut(&prefix) {
                 clients.remove(&client.id);
                 if clients.is_empty() {
@@ -171,15 +171,16 @@ impl KeyTracking {
         let known = table.prefixes.get_key_value(prefix).map(|(known, _)| Arc::clone(known));
         let prefix = known.unwrap_or_else(|| prefix.into());
         let Some(tracker) = table.trackers.get_mut(&client) else { return false };
-        let is_new = tracker.prefixes.insert(Arc::clone(&prefix));
+        let is_new = Arc::make_mut(&mut tracker.prefixes).insert(Arc::clone(&prefix));
         table.prefixes.entry(prefix).or_default().insert(client);
         is_new
     }
 
-    /// Returns the prefixes that a client tracks, in sorted order.
-    pub fn prefixes(&self, client: ClientId) -> BTreeSet<Arc<[u8]>> {
+    /// Returns the prefixes that a client tracks, in sorted order. Drop them before the client adds
+    /// another prefix, which would otherwise have to copy the set.
+    pub fn prefixes(&self, client: ClientId) -> Arc<BTreeSet<Arc<[u8]>>> {
         let table = self.table.lock();
-        table.trackers.get(&client).map(|tracker| tracker.prefixes.clone()).unwrap_or_default()
+        table.trackers.get(&client).map(|tracker| Arc::clone(&tracker.prefixes)).unwrap_or_default()
     }
 
     /// Records that `client` may cache `keys`. If the table then exceeds its key limit (`most`),

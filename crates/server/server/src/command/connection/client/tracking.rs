@@ -219,7 +219,7 @@ pub(super) fn tracking_info(
     reply.map_key("flags").set_header(flags.len());
     flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
     reply.map_key("redirect").integer(client.tracking_redirect_id());
-    reply.map_key("prefixes").bulk_array(&prefixes);
+    reply.map_key("prefixes").bulk_array(&*prefixes);
     Ok(())
 }
 
