@@ -100,6 +100,19 @@ fn a_difference_reads_each_set_once() {
 }
 
 #[test]
+fn a_difference_subtracts_each_of_many_small_sets() {
+    with_client(|client, _| {
+        run_with(client, &["SADD", "all"], (0..=20).map(|number| number.to_string()));
+        let keys = Vec::from_iter((0..20).map(|number| number.to_string()));
+        for key in &keys {
+            client.run(&["SADD", key.as_str(), key.as_str(), "shared"]);
+        }
+        let command = format!("SDIFF all missing {}", keys.join(" "));
+        check_reads(client, &[(command.as_str(), "20")]);
+    });
+}
+
+#[test]
 fn a_search_reads_the_cells_of_its_area() {
     with_client(|client, _| {
         let points = (0..MANY).flat_map(|number| {

@@ -14,6 +14,9 @@
 //!   in a merge join. This works because all sets order their blocks by the same hash of the names.
 //! - Otherwise a difference loads it into memory once the lookups have cost as much as loading it
 //!   would. An intersection keeps using lookups, so that it needs no memory for its larger sets.
+//!
+//! A difference of many sets first unites the small ones, because searching each of them for each
+//! member would take quadratic time.
 
 use std::cmp::{Ordering, Reverse};
 use std::ops::ControlFlow;
@@ -173,13 +176,23 @@ impl SetOperands {
         most: usize,
         mut visit: impl FnMut(&[u8], f64) -> ControlFlow<()>,
     ) -> CommandResult {
-        let Some((first, others)) = self.0.split_first_mut() else { return Ok(()) };
+        if self.0.is_empty() {
+            return Ok(());
+        }
+        let first = self.0.remove(0);
+        let mut others = self.0;
         // Probe the largest set first, because it is the most likely to contain the member and end
         // the search.
         others.sort_by_key(|other| Reverse(other.length));
-        first.prepare_merges(cx, others, most);
-        std::mem::take(first).each(cx, most, |cx, member, score| {
-            for other in &mut *others {
+        let larger = others.partition_point(|other| other.length > first.length);
+        let separate = larger.max(MAX_MERGED_SETS);
+        if others.len() > separate + 1 {
+            let united = Operand::unite(cx, others.split_off(separate))?;
+            others.push(united);
+        }
+        first.prepare_merges(cx, &mut others, most);
+        first.each(cx, most, |cx, member, score| {
+            for other in &mut others {
                 other.load_if_searched_often(cx)?;
                 if other.find(cx, member)?.is_some() {
                     return Ok(ControlFlow::Continue(()));
@@ -245,6 +258,20 @@ impl Operand {
                 Operand { members: Members::Large { root, searches: 0, merge: None }, length }
             }
         })
+    }
+
+    /// Loads the union of `sets` into memory. Each member keeps its first score.
+    fn unite(cx: &mut Context<'_, '_>, sets: Vec<Operand>) -> Result<Operand, CommandError> {
+        let mut members = InsertionOrderedMap::<f64>::default();
+        for set in sets {
+            set.each(cx, usize::MAX, |_, member, score| {
+                if members.find(member).is_none() {
+                    push_member(&mut members, member, score);
+                }
+                Ok(ControlFlow::Continue(()))
+            })?;
+        }
+        Ok(Operand { length: members.len(), members: Members::Scored(members) })
     }
 
     /// Prepares a merge join between this set and `others`. A set gets a merge cursor if scanning
