@@ -8,6 +8,8 @@
 //!             `ACKED` deletes only these entries, which every group has acknowledged
 //! ```
 
+use std::collections::BTreeSet;
+
 use super::{BlockSummary, Groups, Stream, StreamId, TrimOptions, TrimPrecision, TrimThreshold};
 
 /// How to handle consumer group references when deleting a stream entry.
@@ -38,6 +40,31 @@ impl DeletionPolicy {
                 (is_read && !is_pending).then_some(0)
             }
         }
+    }
+
+    /// Applies this policy to many entries in one pass over the groups. Removes the entries that
+    /// must be kept from `deletable`, and returns the number of pending references removed.
+    pub fn release_all(self, groups: &mut Groups, deletable: &mut BTreeSet<StreamId>) -> usize {
+        let mut released = 0;
+        for group in groups.values_mut() {
+            match self {
+                DeletionPolicy::KeepReferences => break,
+                DeletionPolicy::RemoveReferences => {
+                    let before = group.pending.len();
+                    group.pending.retain(|id, _| !deletable.contains(id));
+                    released += before - group.pending.len();
+                }
+                DeletionPolicy::Acknowledged => {
+                    while deletable.last().is_some_and(|id| *id > group.last_id) {
+                        deletable.pop_last();
+                    }
+                    for id in group.pending.keys() {
+                        deletable.remove(id);
+                    }
+                }
+            }
+        }
+        released
     }
 }
 
@@ -211,6 +238,9 @@ mod tests {
     fn a_policy_decides_about_references() {
         let mut groups = stream().groups().unwrap();
         let acknowledged = DeletionPolicy::Acknowledged;
+        let mut deletable = BTreeSet::from([id(1), id(2), id(201)]);
+        assert_eq!(acknowledged.release_all(&mut groups, &mut deletable), 0);
+        assert_eq!(deletable, BTreeSet::from([id(1)]));
         assert_eq!(acknowledged.release_references(&mut groups, id(1)), Some(0));
         assert_eq!(acknowledged.release_references(&mut groups, id(2)), None);
         assert_eq!(acknowledged.release_references(&mut groups, id(201)), None);

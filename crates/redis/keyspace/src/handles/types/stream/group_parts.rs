@@ -299,6 +299,22 @@ impl StreamEditor {
         self.insert_pending(cx, group, found)
     }
 
+    /// Loads at least those pending entries of a loaded group that have the given IDs. A pending
+    /// list that is shorter than `ids` is loaded whole, so that many groups with few pending
+    /// entries do not each cost a lookup per ID.
+    pub(super) fn load_references(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        group: &[u8],
+        ids: &[StreamId],
+    ) -> CommandResult {
+        if ids.len() > 1 && self.stored_in_list(cx, group)? < ids.len() {
+            return self
+                .load_some_pending(cx, group, (StreamId::MIN, StreamId::MAX), |_| (true, true));
+        }
+        self.load_pending_entries_by_id(cx, group, ids)
+    }
+
     /// Loads a group with all its consumers and its first and last pending entries.
     pub(super) fn load_pending_summary(
         &mut self,

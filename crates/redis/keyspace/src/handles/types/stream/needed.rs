@@ -97,9 +97,9 @@ impl StreamEditor {
             StreamLoadScope::FirstPending(count) => self.each_group(cx, |stream, cx, group| {
                 stream.load_pending_per_consumer(cx, group, count)
             }),
-            StreamLoadScope::References(ids) => self.each_group(cx, |stream, cx, group| {
-                stream.load_pending_entries_by_id(cx, group, ids)
-            }),
+            StreamLoadScope::References(ids) => {
+                self.each_group(cx, |stream, cx, group| stream.load_references(cx, group, ids))
+            }
         }
     }
 

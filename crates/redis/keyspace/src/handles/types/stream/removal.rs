@@ -1,5 +1,7 @@
 //! Deletes stream entries while taking into account the consumer groups that still refer to them.
 
+use std::collections::BTreeSet;
+
 use aryavarth_types::stream::{DeletionPolicy, StreamId};
 
 use super::{ConsumerGroupHandle, StreamEditor, StreamHandle, StreamLoadScope};
@@ -29,12 +31,12 @@ impl StreamHandle<'_, '_, '_> {
         load(self.cx, &mut found, policy, &ids)?;
         let mut groups = found.groups()?;
         let mut removed = 0;
-        let mut released = 0;
+        let mut deletable = BTreeSet::from_iter(ids.iter().copied());
+        let released = policy.release_all(&mut groups, &mut deletable);
         let remove = |id: StreamId| {
-            let Some(references) = policy.release_references(&mut groups, id) else {
+            if !deletable.contains(&id) {
                 return EntryDeletionOutcome::Referenced;
-            };
-            released += references;
+            }
             if !found.value.delete(id) {
                 return EntryDeletionOutcome::NotFound;
             }
@@ -69,21 +71,26 @@ impl ConsumerGroupHandle<'_, '_, '_> {
         load(self.cx, &mut found, policy, &ids)?;
         found.load(self.cx, StreamLoadScope::Pending(self.name, &ids))?;
         let mut groups = found.groups()?;
-        let mut acknowledged = 0;
+        let Some(group) = groups.get_mut(self.name) else { return Ok(None) };
+        let mut acknowledged: BTreeSet<StreamId> =
+            ids.iter().copied().filter(|id| group.pending.remove(id).is_some()).collect();
+        let is_changed = !acknowledged.is_empty();
+        let mut deletable = acknowledged.clone();
+        policy.release_all(&mut groups, &mut deletable);
         let mut removed = 0;
         let remove = |id: StreamId| {
-            if groups.get_mut(self.name).and_then(|group| group.pending.remove(&id)).is_none() {
+            // Only the first occurrence of a repeated ID counts as acknowledged.
+            if !acknowledged.remove(&id) {
                 return EntryDeletionOutcome::NotFound;
             }
-            acknowledged += 1;
-            if policy.release_references(&mut groups, id).is_none() {
+            if !deletable.contains(&id) {
                 return EntryDeletionOutcome::Referenced;
             }
             removed += usize::from(found.value.delete(id));
             EntryDeletionOutcome::Removed
         };
         let outcomes = ids.into_iter().map(remove).collect();
-        if acknowledged > 0 {
+        if is_changed {
             self.save(found, groups, (removed > 0).then_some("xdel"))?;
         }
         Ok(Some(outcomes))
