@@ -2,6 +2,7 @@
 
 use aryavarth_postings::Column;
 use aryavarth_query::request::Scorer;
+use roaring::RoaringBitmap;
 
 use super::select::{ExpandedWord, Matches, Scoring};
 use super::{ITEMS_PER_WORK_UNIT, Reader};
@@ -84,10 +85,11 @@ impl<'r> DocumentScorer<'r> {
                 continue;
             }
             self.reader.host.spend(documents.len() / ITEMS_PER_WORK_UNIT)?;
-            let matching =
-                sums.iter_mut().zip(documents).filter(|(_, it)| part.documents.contains(**it));
-            let (sums, matching): (Vec<_>, Vec<u32>) = matching.unzip();
-            for (sum, score) in sums.into_iter().zip(self.sums(part, &matching, entries)?) {
+            let positions = positions_of(&part.documents, documents);
+            let matching = Vec::from_iter(positions.iter().map(|position| documents[*position]));
+            for (position, score) in positions.into_iter().zip(self.sums(part, &matching, entries)?)
+            {
+                let sum = &mut sums[position];
                 *sum = if self.scorer == Scorer::DisMax { score.max(*sum) } else { *sum + score };
             }
         }
@@ -141,6 +143,18 @@ impl<'r> DocumentScorer<'r> {
             Scorer::OldBm25 => frequency / (frequency + K1 * (0.5 + 0.5 * self.average_length)),
             _ => frequency,
         }
+    }
+}
+
+/// Returns the positions in the sorted `batch` of the documents that are in `matching`. A sparse
+/// bitmap drives the search, so that a union of many rare words does not scan the batch for each.
+fn positions_of(matching: &RoaringBitmap, batch: &[u32]) -> Vec<usize> {
+    let (Some(&first), Some(&last)) = (batch.first(), batch.last()) else { return Vec::new() };
+    let comparisons = matching.range_cardinality(first..=last) * u64::from(batch.len().ilog2());
+    if comparisons < batch.len() as u64 {
+        matching.range(first..=last).filter_map(|it| batch.binary_search(&it).ok()).collect()
+    } else {
+        (0..batch.len()).filter(|position| matching.contains(batch[*position])).collect()
     }
 }
 
