@@ -156,7 +156,7 @@ impl CompactionWriter {
         }
         self.flush(compactor)?;
         self.make_durable(compactor)?;
-        if is_held() || self.missed || !reclaim::wait_for_slow_readers() {
+        if is_held() || self.missed || !end_reads_of_originals(compactor) {
             self.copied_tail = Some((victim.id, part.start.min(copied_from)));
             return full();
         }
@@ -177,6 +177,15 @@ fn may_remove_part(compactor: &Compactor, victim: &Segment, effort: CompactionGo
     let is_urgent = matches!(effort, CompactionGoal::ForWrites | CompactionGoal::ForRemoves);
     compactor.segments.may_truncate(victim)
         && (is_urgent || !compactor.segments.snapshots.has_active_snapshots())
+}
+
+/// Invalidates all snapshots and waits for the reads in progress. Returns whether they finished.
+///
+/// The order matters, because a read that has found its snapshot valid may use it until the thread
+/// unpins. A snapshot that begins later sees only the copies of the records.
+fn end_reads_of_originals(compactor: &Compactor) -> bool {
+    compactor.segments.snapshots.invalidate_all();
+    reclaim::wait_for_slow_readers()
 }
 
 /// Returns how many bytes of a segment can be rewritten in the next step.
@@ -322,17 +331,23 @@ mod tests {
         }
     }
 
+    /// Returns a full disk with one segment of 200 keys, of which the first `removed` are removed.
+    fn full_after_removing(removed: u8) -> SimDisk {
+        let disk = SimDisk::new();
+        let store = open_with_one_segment(&disk);
+        (0..200_u8).for_each(|key| store.set([key], [key; 2000]).unwrap());
+        (0..removed).for_each(|key: u8| _ = store.remove([key]).unwrap());
+        store.close().unwrap();
+        let disk = disk.crashed_image(CrashPlan::KillProcess);
+        disk.fill();
+        disk
+    }
+
     #[test]
     fn new_snapshots_do_not_keep_a_full_disk_from_being_freed() {
         // With 100 keys left, the segment is rewritten in parts. With none, it is removed at once.
         for removed in [100, 200] {
-            let disk = SimDisk::new();
-            let store = open_with_one_segment(&disk);
-            (0..200_u8).for_each(|key| store.set([key], [key; 2000]).unwrap());
-            (0..removed).for_each(|key: u8| _ = store.remove([key]).unwrap());
-            store.close().unwrap();
-            let disk = disk.crashed_image(CrashPlan::KillProcess);
-            disk.fill();
+            let disk = full_after_removing(removed);
             let store = open_with_one_segment(&disk);
             let used = || disk.files().iter().map(|(_, bytes)| *bytes).sum::<u64>();
             let before = used();
@@ -348,6 +363,35 @@ mod tests {
                 assert_eq!(store.contains([key]).unwrap(), key >= removed);
             }
         }
+    }
+
+    #[test]
+    fn a_segment_is_not_truncated_during_a_snapshot_read() {
+        let store = open_with_one_segment(&full_after_removing(100));
+        let segment = store.contents().segments.all().remove(0);
+        let end = segment.end_offset();
+        let read_slowly = &|snapshot: crate::Snapshot| {
+            for _ in 0..30_000 {
+                let _guard = reclaim::pin();
+                if snapshot.is_invalidated() {
+                    break;
+                }
+                std::thread::sleep(std::time::Duration::from_millis(1));
+                assert_eq!(segment.end_offset(), end);
+            }
+        };
+        std::thread::scope(|scope| {
+            let is_enough = || {
+                let is_truncated = segment.end_offset() < end;
+                if !is_truncated {
+                    let snapshot = store.snapshot().unwrap();
+                    scope.spawn(move || read_slowly(snapshot));
+                }
+                is_truncated
+            };
+            store.core().compactor.reclaim_space(CompactionGoal::ForRemoves, is_enough).unwrap();
+        });
+        assert!(segment.end_offset() < end);
     }
 
     #[test]

@@ -320,12 +320,10 @@ impl Segments {
         !segment.is_pinned() && self.disk.links(&segment.path).ok() == Some(1)
     }
 
-    /// Truncates a sealed segment. The records after `end` must no longer be needed, except by
-    /// existing snapshots, which are invalidated. A snapshot that begins later cannot reach those
-    /// records, because no index refers to them any more.
+    /// Truncates a sealed segment. The records after `end` must no longer be reachable by any
+    /// reader or snapshot, because reading them would report corruption.
     pub fn truncate_sealed_segment(&self, segment: &Segment, end: u64) -> Result<()> {
         let capacity = segment.file().length();
-        self.snapshots.invalidate_all();
         segment.truncate_logical_end(end);
         self.save_manifest()?;
         // Wait for readers that started before the end offset was moved.
