@@ -4,7 +4,7 @@
 use aryavarth::{DiskWaitPolicy, RangeEnd, WriteEffect};
 use aryavarth_types::blocks::{self, Block, BlockEdit, BlockItem, FillLevel, InsertionOrder};
 use aryavarth_types::elements::{
-    CollectionId, CollectionPart, LIST_POSITION_GAP, part_prefix, suffix,
+    CollectionId, CollectionPart, LIST_POSITION_GAP, decode_position_suffix, part_prefix, suffix,
 };
 use aryavarth_write_path::QueueState;
 
@@ -72,21 +72,17 @@ fn stage_records(state: &mut QueueState, edit: &BlockEdit) {
     edit.records().operations().for_each(|it| state.stage_record(it.key, it.effect));
 }
 
-/// Returns whether the cached bounds show that `key`, which `edit` has just removed, was at an end
-/// of a list or at the start of a sorted set. The block there is not worth merging, because further
-/// pops will empty it or new elements will refill it.
-fn is_at_end_of_queue(state: &QueueState, id: CollectionId, key: &[u8], edit: &BlockEdit) -> bool {
+/// Returns whether the cached bounds show that `key` is at an end of a list. The block there is not
+/// worth merging, because further pops will empty it or pushes will refill it.
+///
+/// This does not hold for a sorted set. Pushes reuse the positions of popped items, whereas lower
+/// scores can start a new block and leave the nearly empty one behind.
+fn is_at_end_of_list(state: &QueueState, id: CollectionId, key: &[u8]) -> bool {
     let ends = state.with_cached_summary(id, |summary| summary.ends).and_then(|(ends, _)| ends);
-    let at = suffix(key).first_chunk::<8>().copied().map(u64::from_be_bytes);
-    let Some(((first, last), at)) = ends.zip(at) else { return false };
-    if key.starts_with(&id.prefix(CollectionPart::Items)) {
-        return at.abs_diff(first).min(at.abs_diff(last)) < LIST_POSITION_GAP;
-    }
-    // Many blocks can share the lowest score, but only one of them also holds a higher one.
-    let WriteEffect::Set { value, .. } = edit.records().operation(0).effect else { return false };
-    key.starts_with(&id.prefix(CollectionPart::Scores))
-        && at == first
-        && Block::has_element_at_or_after(value, &at.saturating_add(1).to_be_bytes())
+    key.starts_with(&id.prefix(CollectionPart::Items))
+        && ends.zip(decode_position_suffix(suffix(key))).is_some_and(|((first, last), at)| {
+            at.abs_diff(first).min(at.abs_diff(last)) < LIST_POSITION_GAP
+        })
 }
 
 impl CommittedElements<'_> {
@@ -151,7 +147,7 @@ impl CommittedElements<'_> {
         match rest {
             RemainingWork::Nothing => {}
             RemainingWork::AfterRemoval { additional, fill } => {
-                if fill == FillLevel::Low && !is_at_end_of_queue(state, id, key, edit) {
+                if fill == FillLevel::Low && !is_at_end_of_list(state, id, key) {
                     self.stage_merge(state, id, key, edit);
                 }
                 return Ok(additional);

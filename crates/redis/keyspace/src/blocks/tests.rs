@@ -9,10 +9,11 @@ use aryavarth_testkit::quick_or_full;
 use aryavarth_topology::{ELEMENTS, Slot};
 use aryavarth_types::blocks::{BlockEdit, InsertionOrder};
 use aryavarth_types::elements::{
-    CollectionId, CollectionPart, decode_score_suffix, part_prefix, suffix,
+    CollectionId, CollectionPart, LIST_POSITION_GAP, decode_score_suffix, part_prefix, suffix,
 };
 use aryavarth_write_path::{
-    BatchError, BatchNumber, Log, ProposalStatus, ProposedBatch, QueueId, WriteQueue,
+    BatchError, BatchNumber, CollectionSummary, Log, ProposalStatus, ProposedBatch, QueueId,
+    WriteQueue,
 };
 use fastrand::Rng;
 use parking_lot::Mutex;
@@ -121,6 +122,12 @@ impl Subject {
             .unwrap();
         let found = buffer.get(0).map(BufferedElement::to_element);
         assert_eq!(found.as_ref().map(|it| (&it.key, &it.value)), expected);
+    }
+
+    /// Caches bounds on the positions or scores, as a pop does.
+    fn cache_bounds(&self, ends: (u64, u64)) {
+        let summary = CollectionSummary { ends: Some(ends), ..CollectionSummary::default() };
+        self.queue.lock().cache_summary(self.id, summary);
     }
 
     fn apply(&self) -> Option<BatchNumber> {
@@ -304,4 +311,45 @@ fn a_list_fills_its_blocks_at_both_ends_and_a_thinned_one_merges_them() {
         subject.commit();
     }
     assert!(subject.elements.len() <= 100 / 5, "{}", subject.elements.len());
+}
+
+#[test]
+fn the_block_at_the_end_of_a_list_is_refilled_instead_of_merged() {
+    for is_at_bound in [false, true] {
+        let mut subject = Subject::new();
+        let id = subject.id;
+        let position = |number: u64| number * LIST_POSITION_GAP;
+        let key =
+            |number: u64| id.element_key(CollectionPart::Items, &position(number).to_be_bytes());
+        // Six items fill the first block, and the other two leave room for a merge.
+        (1..=8).for_each(|number| subject.change(key(number), Some(vec![0; 100])));
+        for number in 1..=5 {
+            let first = if is_at_bound { position(number - 1) + 1 } else { 0 };
+            subject.cache_bounds((first, position(8)));
+            subject.change(key(number), None);
+        }
+        subject.commit();
+        assert_eq!(subject.elements.len(), if is_at_bound { 2 } else { 1 });
+        (1..=5).rev().for_each(|number| subject.change(key(number), Some(vec![0; 100])));
+        subject.commit();
+        assert_eq!(subject.elements.len(), 2);
+    }
+}
+
+#[test]
+fn pops_between_falling_scores_leave_no_trail_of_small_blocks() {
+    let mut subject = Subject::new();
+    let id = subject.id;
+    let key = |score: u64| {
+        id.element_key(CollectionPart::Scores, &[&score.to_be_bytes()[..], &[7; 10]].concat())
+    };
+    for lowest in (0..20_u64).rev().map(|round| round * 60) {
+        (lowest..lowest + 60).rev().for_each(|score| subject.change(key(score), Some(Vec::new())));
+        for score in lowest..lowest + 59 {
+            subject.cache_bounds((score, u64::MAX));
+            subject.change(key(score), None);
+        }
+        subject.commit();
+    }
+    assert!(subject.elements.len() <= 20 / 4, "{}", subject.elements.len());
 }
