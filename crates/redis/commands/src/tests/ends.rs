@@ -1,9 +1,9 @@
 //! Tests the write queue's cache of collection ends, which pops and appends rely on. Results are
 //! compared with a model while other commands modify the same ends.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
-use super::client::Client;
+use super::client::{Client, with_client};
 use aryavarth_types::stream::{
     BlockSizeLimits, Stream, StreamId, TrimOptions, TrimPrecision, TrimThreshold,
 };
@@ -77,6 +77,75 @@ impl CollectionModel for Queue {
 #[test]
 fn the_outermost_item_is_popped_beside_inserted_ones() {
     check_against_model::<Queue>();
+}
+
+#[test]
+fn single_pops_cross_blocks_and_standalone_items() {
+    with_client(|client, _| {
+        let Queue(mut items) = Queue::create(client);
+        for number in 0..100 {
+            let item = format!("{number}{}", "x".repeat(if number % 23 == 0 { 300 } else { 60 }));
+            client.run(&["RPUSH", "l", &item]);
+            items.push_back(item);
+        }
+        while let Some(first) = items.pop_front() {
+            assert_eq!(client.run(&["LPOP", "l"]), bulk(&first));
+            if let Some(last) = items.pop_back() {
+                assert_eq!(client.run(&["RPOP", "l"]), bulk(&last));
+            }
+        }
+        assert_eq!(client.run(&["LLEN", "l"]), ":0\r\n");
+    });
+}
+
+/// A model of the sorted set `z`, in which the members with one score can span several blocks.
+#[derive(Clone, Default)]
+struct PriorityQueue(BTreeSet<(i8, String)>);
+
+impl PriorityQueue {
+    fn add(&mut self, client: &mut Client<'_>, score: i8, member: String) {
+        client.run(&["ZADD", "z", &score.to_string(), &member]);
+        self.0.insert((score, member));
+    }
+}
+
+impl CollectionModel for PriorityQueue {
+    fn create(client: &mut Client<'_>) -> PriorityQueue {
+        let mut queue = PriorityQueue::default();
+        queue.add(client, -2, "x".repeat(9000));
+        queue
+    }
+
+    fn change(&mut self, client: &mut Client<'_>, random: &mut Rng) {
+        for _ in 0..3 {
+            if self.0.len() < random.usize(2..40) {
+                // Blocks omit trailing zeros, and the longest members are stored outside blocks.
+                let padding = if random.bool() { "x" } else { "\0" };
+                let padding = padding.repeat(if random.u8(..12) == 0 { 300 } else { 50 });
+                let member = format!("{}{padding}", random.u64(..));
+                self.add(client, random.i8(-2..3), member);
+                continue;
+            }
+            let (command, popped) = match random.bool() {
+                true => ("ZPOPMIN", self.0.pop_first()),
+                false => ("ZPOPMAX", self.0.pop_last()),
+            };
+            let (score, member) = popped.unwrap();
+            let expected = format!("*2\r\n{}{}", bulk(&member), bulk(&score.to_string()));
+            assert_eq!(client.run(&[command, "z"]), expected);
+        }
+    }
+
+    fn check(&self, client: &mut Client<'_>) {
+        let members: String = self.0.iter().map(|(_, member)| bulk(member)).collect();
+        let expected = format!("*{}\r\n{members}", self.0.len());
+        assert_eq!(client.run(&["ZRANGE", "z", "0", "-1"]), expected);
+    }
+}
+
+#[test]
+fn the_outermost_member_is_popped_among_equal_scores() {
+    check_against_model::<PriorityQueue>();
 }
 
 /// A model of the capped stream `s`, held in memory as a single value.
