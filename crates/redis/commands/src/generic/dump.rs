@@ -6,6 +6,7 @@ use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_keyspace::handles::key::ExistingKeyPolicy;
 use aryavarth_resp::{Args, Reply};
+use aryavarth_types::rdb::is_fragment_command;
 use aryavarth_types::time_to_live::{self, ExpiryBase};
 
 use crate::definition::Command;
@@ -59,9 +60,10 @@ struct Options {
 /// `IDLETIME` and `FREQ` are validated but otherwise ignored.
 ///
 /// Backups and loads also use the form `RESTORE key 0 payload MERGEGROUPS`, which adds a fragment
-/// of consumer groups and producers to an existing stream.
+/// of consumer groups and producers to an existing stream. Clients cannot use it, because it
+/// publishes no event and skips the limits of the stream commands.
 fn restore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    if args.len() == 5 && args.matches_keyword(4, "MERGEGROUPS") && &args[2] == b"0" {
+    if cx.caller.sender.is_trusted() && is_fragment_command(args) {
         cx.key(&args[1]).merge_stream_groups(&args[3])?;
         reply.ok();
         return Ok(());

@@ -53,7 +53,7 @@ pub use object::{
     StreamEntry,
 };
 pub(crate) use stream_fragments::FragmentBuilder;
-pub use stream_fragments::MAX_FRAGMENT_ITEMS;
+pub use stream_fragments::{MAX_FRAGMENT_ITEMS, is_fragment_command};
 pub use string::ReserveMemoryFn;
 pub use write::{
     Format, convert_stream_to_redis_6, encode, encode_for_valkey, encode_lossless, encode_string,

@@ -9,7 +9,7 @@
 
 use std::collections::BTreeMap;
 
-use aryavarth_resp::{Command, cmd};
+use aryavarth_resp::{Args, Command, cmd};
 
 use super::object::{Consumer, ConsumerGroup, Object, PendingEntry, Stream};
 use super::write::encode_lossless;
@@ -22,6 +22,15 @@ const NAME_BYTES: usize = 256 << 10;
 /// Maximum number of groups, consumers, pending entries and messages in a fragment. A fragment may
 /// repeat one group, and one consumer for each pending entry.
 pub const MAX_FRAGMENT_ITEMS: usize = 2 * ITEMS + 1;
+
+/// Returns whether a command adds a fragment. Unlike any other `RESTORE`, it does not overwrite its
+/// key.
+pub fn is_fragment_command(words: Args<'_>) -> bool {
+    words.len() == 5
+        && words.matches_keyword(0, "RESTORE")
+        && &words[2] == b"0"
+        && words.matches_keyword(4, "MERGEGROUPS")
+}
 
 /// Collects the state of a stream into fragments. Each `add` method returns the command for the
 /// previous fragment if the new item did not fit into it.

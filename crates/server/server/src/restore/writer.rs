@@ -13,6 +13,7 @@ use aryavarth_acl::spec::flags::KeyFlags;
 use aryavarth_backup::{Error, Result};
 use aryavarth_resp::{Args, Decoder, cmd};
 use aryavarth_types::integer::parse_i64;
+use aryavarth_types::rdb::is_fragment_command;
 use aryavarth_types::validity::format_key_for_message;
 
 use super::{decode_single_command, failed};
@@ -183,7 +184,9 @@ impl<'s> RestoreWriter<'s> {
         for (key, flags) in keys {
             if let Some(error) = &error {
                 self.corrupt.entry(key).or_insert_with(|| error.clone());
-            } else if flags.intersects(KeyFlags::OW.with(KeyFlags::RM)) {
+            } else if flags.intersects(KeyFlags::OW.with(KeyFlags::RM))
+                && !is_fragment_command(words)
+            {
                 self.corrupt.remove(&key);
             }
         }
@@ -235,4 +238,40 @@ fn pop_if<T>(queue: &mut VecDeque<T>, condition: impl FnOnce(&T) -> bool) -> Opt
 
 fn message(database: u16, key: &[u8], error: &str) -> String {
     format!("{} of database {database} cannot be restored: {error}", format_key_for_message(key))
+}
+
+#[cfg(test)]
+mod tests {
+    use aryavarth_resp::Command;
+    use aryavarth_settings::{Config, ConfigSources};
+    use aryavarth_types::rdb::{self, Object, Stream};
+
+    use super::*;
+    use crate::startup::start_without_listeners;
+
+    /// Restores `commands` into a new server, and calls `check` with the skipped keys.
+    fn restore(commands: &[Command], check: impl FnOnce(&Server, Vec<String>)) {
+        let directory = tempfile::tempdir().unwrap();
+        let sources = ConfigSources::default();
+        let mut config = Config::load(&sources).unwrap();
+        config.dir = directory.path().to_owned();
+        let running = start_without_listeners(config, &sources).unwrap();
+        let mut writer = RestoreWriter::open(running.server(), RejectedKeyPolicy::Skip).unwrap();
+        for command in commands {
+            writer.enqueue_command(0, command.clone().to_resp_bytes()).unwrap();
+        }
+        check(running.server(), writer.delete_skipped_keys().unwrap());
+        drop(writer);
+        running.server().shutdown();
+        running.wait().unwrap();
+    }
+
+    #[test]
+    fn a_fragment_does_not_hide_the_loss_of_a_stream_entry() {
+        let add = |id: &str| cmd("XADD").arg("s").arg(id).arg("f").arg("v");
+        let payload = rdb::encode(&Object::Stream(Stream::default()));
+        let merge = cmd("RESTORE").arg("s").arg("0").arg(payload).arg("MERGEGROUPS");
+        restore(&[add("2"), merge.clone()], |_, skipped| assert!(skipped.is_empty()));
+        restore(&[add("2"), add("1"), merge], |_, skipped| assert_eq!(skipped.len(), 1));
+    }
 }

@@ -45,13 +45,23 @@ fn a_stream_with_many_pending_entries_is_replicated_in_little_memory() {
 }
 
 #[test]
-fn only_a_fragment_can_be_merged_into_a_stream() {
+fn only_a_fragment_can_be_merged_into_a_stream_and_only_by_a_load() {
     let _process = allocator::acquire_test_lock();
     let server = InProcessServer::start(TestServer::new());
     let mut client = server.client();
     for line in ["XGROUP CREATE fragment g 0 MKSTREAM", "XADD s 1 f v", "SET text v"] {
         call(&mut client, line);
     }
+    let mut dumps = Vec::new();
+    for key in ["fragment", "s", "text"] {
+        let Reply::Bulk(payload) = call(&mut client, &format!("DUMP {key}")) else { panic!() };
+        let words: [&[u8]; 4] = [b"RESTORE", key.as_bytes(), b"0", &payload];
+        dumps.extend(encode_request(&words));
+    }
+    let mut loader = server.client();
+    call(&mut loader, "REPLACEDATA BEGIN");
+    loader.call(&[b"REPLACEDATA", b"ADD", &dumps]);
+    let mut request = Vec::new();
     for (from, to, is_refused) in [
         ("s", "fragment", true),
         ("text", "s", true),
@@ -61,8 +71,12 @@ fn only_a_fragment_can_be_merged_into_a_stream() {
     ] {
         let Reply::Bulk(payload) = call(&mut client, &format!("DUMP {from}")) else { panic!() };
         let words: [&[u8]; 5] = [b"RESTORE", to.as_bytes(), b"0", &payload, b"MERGEGROUPS"];
-        client.send_bytes(&encode_request(&words)).unwrap();
-        assert_eq!(client.read_reply().unwrap().has_error(), is_refused, "{from} into {to}");
+        request = encode_request(&words);
+        let refused = loader.call(&[b"REPLACEDATA", b"TRY", &request]);
+        assert_eq!(refused != Reply::Array(Vec::new()), is_refused, "{from} into {to}");
     }
+    call(&mut loader, "REPLACEDATA COMMIT");
+    client.send_bytes(&request).unwrap();
+    assert_eq!(client.read_reply().unwrap(), Reply::Error("ERR syntax error".into()));
     assert_eq!(call(&mut client, "XGROUP DESTROY s g"), Reply::Integer(1));
 }
