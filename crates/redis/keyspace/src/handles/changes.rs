@@ -78,6 +78,12 @@ pub(super) fn is_change_capture_enabled(cx: &Context<'_, '_>) -> bool {
 impl ChangeCommands {
     pub(super) const UNDESCRIBED: ChangeCommands = ChangeCommands(Ok(None));
 
+    /// Returns whether the writes would be replicated as whole values.
+    #[inline]
+    pub(super) fn is_undescribed(&self) -> bool {
+        matches!(self.0, Ok(None))
+    }
+
     /// Builds the change commands for a write that modifies only part of the value at `key`.
     #[inline]
     pub(super) fn partial_update(

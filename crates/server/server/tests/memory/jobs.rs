@@ -42,6 +42,20 @@ fn a_stream_with_many_pending_entries_is_replicated_in_little_memory() {
         let peak: u64 = report.split(['=', ',']).nth(1).unwrap().parse().unwrap();
         assert!((1..10 << 20).contains(&peak), "{job}: {report}");
     }
+
+    // These changes would make the primary resend a stream with small groups.
+    let offset = |client: &mut Connection| client.info_field("master_repl_offset").parse::<u64>();
+    let before = offset(&mut source).unwrap();
+    let add = "XADD s IDMP producer trimmed MAXLEN 0 * f v";
+    let id = call(&mut source, add);
+    call(&mut source, "XNACK s 7 FAIL IDS 1 5");
+    assert_eq!(call(&mut source, "WAIT 1 0"), Reply::Integer(1));
+    assert!(offset(&mut source).unwrap() - before < 10_000);
+    for line in ["XLEN s", "XPENDING s 7"] {
+        assert_eq!(call(&mut source, line), call(&mut copy, line), "{line}");
+    }
+    call(&mut copy, "REPLICAOF NO ONE");
+    assert_eq!(call(&mut copy, add), id);
 }
 
 #[test]

@@ -23,7 +23,7 @@ use crate::handles::stream::OriginalStream;
 
 /// If trimming leaves gaps in a stream with at most this many entries, the whole stream is resent
 /// to replicas. Longer streams are not resent, so their `max-deleted-entry-id` may differ on a
-/// replica.
+/// replica. The same applies to a short stream with large consumer groups.
 const MAX_RESENT: usize = 1000;
 
 impl ChangeDescription<'_> {
@@ -34,8 +34,16 @@ impl ChangeDescription<'_> {
 
     /// Describes the changes that turn the `loaded` stream into `stream`.
     pub fn describe_stream_changes(&mut self, loaded: &OriginalStream, stream: &Stream<'_>) {
-        self.change_entries(loaded, stream);
-        self.change_producers(&loaded.stream, stream);
+        let may_resend = stream.count() <= MAX_RESENT && !loaded.is_costly_to_resend;
+        if let Some((id, fields)) = loaded.trimmed_new_entry.as_ref().filter(|_| !may_resend) {
+            // `XIDMPRECORD` requires the entry to exist, so it must precede the trimming.
+            self.add_with_arguments(self.begin_command("XADD").arg(id.to_string()), fields);
+            self.change_producers(&loaded.stream, stream, Some(*id));
+            self.change_entries(loaded, stream, Some(*id), may_resend);
+        } else {
+            self.change_entries(loaded, stream, None, may_resend);
+            self.change_producers(&loaded.stream, stream, None);
+        }
         let (Some(old), Some(new)) = (loaded.stream.groups(), stream.groups()) else {
             return self.abandon();
         };
@@ -52,20 +60,24 @@ impl ChangeDescription<'_> {
                 let command = command.arg(group.last_id.to_string()).arg("ENTRIESREAD");
                 self.add(command.arg(read.unwrap_or(-1).to_string()));
             }
-            self.change_group(name, old.unwrap_or(&Group::default()), group, stream);
+            self.change_group(name, old.unwrap_or(&Group::default()), group, stream, may_resend);
         }
     }
 
+    /// Describes the changes to the entries and counters. `sent` is the ID of an entry whose `XADD`
+    /// has already been emitted, but which is no longer in the stream.
     fn change_entries(
         &mut self,
-        OriginalStream { stream: old, trimming }: &OriginalStream,
+        OriginalStream { stream: old, trimming, .. }: &OriginalStream,
         new: &Stream<'_>,
+        sent: Option<StreamId>,
+        may_resend: bool,
     ) {
         // Track the counters that a replica will have after the commands emitted so far.
-        let mut last_id = old.last_id;
-        let mut added = old.entries_added;
+        let mut last_id = sent.unwrap_or(old.last_id);
+        let mut added = old.entries_added.wrapping_add(u64::from(sent.is_some()));
         let mut deleted = old.max_deleted_id;
-        let mut length = old.count();
+        let mut length = old.count() + usize::from(sent.is_some());
         let first = old.last_id.next().filter(|_| new.last_id > old.last_id);
         for entry in first.into_iter().flat_map(|first| new.range(first, StreamId::MAX)) {
             let add = self.begin_command("XADD").arg(entry.id.to_string());
@@ -76,7 +88,8 @@ impl ChangeDescription<'_> {
             let removed = match trimming {
                 None => removed_ids(old, new),
                 Some(DeletionPolicy::Acknowledged) => {
-                    let removed = removed_ids(old, new);
+                    let mut removed = removed_ids(old, new);
+                    removed.extend(sent);
                     let first = new.first().map(|it| it.id);
                     let has_gap = first.is_some_and(|first| removed.last() > Some(&first));
                     if has_gap { removed } else { BTreeSet::new() }
@@ -95,10 +108,7 @@ impl ChangeDescription<'_> {
         }
         // `XSETID` cannot reset the highest deleted ID to 0-0, the value that means that no entry
         // has ever been deleted.
-        if deleted != new.max_deleted_id
-            && new.max_deleted_id == StreamId::MIN
-            && new.count() <= MAX_RESENT
-        {
+        if deleted != new.max_deleted_id && new.max_deleted_id == StreamId::MIN && may_resend {
             return self.abandon();
         }
         if (last_id, added, deleted) != (new.last_id, new.entries_added, new.max_deleted_id) {
@@ -108,7 +118,7 @@ impl ChangeDescription<'_> {
         }
     }
 
-    fn change_producers(&mut self, old: &Stream<'_>, stream: &Stream<'_>) {
+    fn change_producers(&mut self, old: &Stream<'_>, stream: &Stream<'_>, sent: Option<StreamId>) {
         let Some(new) = &stream.producers else { return };
         let unused = IdempotentProducers::default();
         let old = old.producers.as_deref().unwrap_or(&unused);
@@ -122,7 +132,7 @@ impl ChangeDescription<'_> {
         for (message, id) in new.ids.iter().filter(|(it, id)| old.ids.get(it) != Some(id)) {
             // `XIDMPRECORD` requires the entry to exist, so it cannot be used if the command that
             // added the entry also trimmed it.
-            if stream.entry(*id).is_none() {
+            if sent != Some(*id) && stream.entry(*id).is_none() {
                 return self.abandon();
             }
             let record =
@@ -132,7 +142,14 @@ impl ChangeDescription<'_> {
     }
 
     /// Describes the changes to a group's consumers and pending entries.
-    fn change_group(&mut self, name: &[u8], old: &Group, new: &Group, stream: &Stream<'_>) {
+    fn change_group(
+        &mut self,
+        name: &[u8],
+        old: &Group,
+        new: &Group,
+        stream: &Stream<'_>,
+        may_resend: bool,
+    ) {
         for consumer in new
             .consumers
             .iter()
@@ -150,7 +167,7 @@ impl ChangeDescription<'_> {
             let at = pending.delivered_at.max(0).unsigned_abs();
             // Redis treats `XCLAIM` on a deleted entry as an acknowledgement, so send the whole
             // stream instead.
-            if owner.is_none() && stream.entry(*id).is_none() && stream.count() <= MAX_RESENT {
+            if owner.is_none() && stream.entry(*id).is_none() && may_resend {
                 self.abandon();
             }
             if self.is_abandoned() {

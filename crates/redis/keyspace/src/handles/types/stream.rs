@@ -142,6 +142,14 @@ impl<'c, 's> StreamHandle<'_, 'c, 's> {
         let key = self.key;
         found.value.append_with_block_size(block_size_limits(cx), id, entry.fields);
         let trimmed = found.trim(cx, entry.trim, entry.policy)?;
+        if let Some(unchanged) = &mut found.unchanged
+            && trimmed > 0
+            && found.value.producers.is_some()
+            && found.value.entry(id).is_none()
+        {
+            let fields = entry.fields.iter().map(|field| field.to_vec());
+            unchanged.trimmed_new_entry = Some((id, fields.collect()));
+        }
         if !(planted::stream_entry_is_lost() && found.is_large()) {
             found.cache_last_chunk_id(cx)?;
             found.save(cx, key, Some("xadd"))?;

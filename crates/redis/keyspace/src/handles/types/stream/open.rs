@@ -9,7 +9,7 @@ use aryavarth::UnixMillis;
 use aryavarth_settings::KeyEvents;
 use aryavarth_types::elements::{CollectionId, CollectionPart, Element, suffix};
 use aryavarth_types::stream::{
-    Block, DeletionPolicy, ElementKey, Groups, LoadedElement, Stream, state_key,
+    Block, DeletionPolicy, ElementKey, Groups, LoadedElement, Stream, StreamId, state_key,
 };
 use aryavarth_types::types::StoredCollection;
 
@@ -21,6 +21,10 @@ use crate::handles::collections::{CollectionLookup, MALFORMED};
 use crate::handles::elements::{CollectionRoot, Elements};
 use crate::handles::storage::element_writes::{ElementWrites, WriteKind};
 use crate::handles::storage::remainder::{self, MIN_REMOVALS_FOR_REWRITE, TOMBSTONE_BYTES};
+
+/// A stream with more elements than this is sent to replicas as a whole only if no commands can
+/// describe its change. Even a stream without entries can have millions of pending entries.
+const MAX_RESENT_ELEMENTS: u64 = 10_000;
 
 /// A stream opened for modification. Call [`load`](StreamEditor::load), modify `value`, and then
 /// call [`save`](StreamEditor::save). The default is a new, empty stream.
@@ -47,6 +51,10 @@ pub(in crate::handles) struct OriginalStream {
     /// The trimmed entries must be loaded only if the policy may keep some entries and leave gaps
     /// between them.
     pub trimming: Option<DeletionPolicy>,
+    /// The ID and fields of an entry that the command has both added and trimmed.
+    pub trimmed_new_entry: Option<(StreamId, Vec<Vec<u8>>)>,
+    /// Whether the stream is known to have more than [`MAX_RESENT_ELEMENTS`] elements.
+    pub is_costly_to_resend: bool,
 }
 
 #[derive(Debug)]
@@ -173,8 +181,10 @@ impl StreamEditor {
             large.loaded.insert(ElementKey::State.key_suffix(), self.value.encode_state());
         }
         if changes::is_change_capture_enabled(cx) {
-            self.unchanged =
-                Some(Box::new(OriginalStream { stream: self.value.clone(), trimming: None }));
+            self.unchanged = Some(Box::new(OriginalStream {
+                stream: self.value.clone(),
+                ..OriginalStream::default()
+            }));
         }
         self
     }
@@ -264,14 +274,28 @@ impl StreamEditor {
         key: &[u8],
         event: Option<&'static str>,
     ) -> CommandResult {
-        let change = ChangeCommands::partial_update(cx, key, |it| match self.unchanged.take() {
-            Some(loaded) => it.describe_stream_changes(&loaded, &self.value),
+        let mut change = self.describe(cx, key);
+        // Count the elements only in the rare case that the whole stream is about to be sent.
+        if change.is_undescribed()
+            && let Some(id) = self.id()
+            && let Some(unchanged) = &mut self.unchanged
+            && Elements::open_stream(cx, id).len()? > MAX_RESENT_ELEMENTS
+        {
+            unchanged.is_costly_to_resend = true;
+            change = self.describe(cx, key);
+        }
+        self.unchanged = None;
+        change.record_writes(cx, |cx| self.store(cx, key, event))
+    }
+
+    fn describe(&self, cx: &mut Context<'_, '_>, key: &[u8]) -> ChangeCommands {
+        ChangeCommands::partial_update(cx, key, |it| match &self.unchanged {
+            Some(loaded) => it.describe_stream_changes(loaded, &self.value),
             None if !self.exists && self.value.count() > 0 => {
                 it.describe_stream_changes(&OriginalStream::default(), &self.value)
             }
             None => it.abandon(),
-        });
-        change.record_writes(cx, |cx| self.store(cx, key, event))
+        })
     }
 
     fn store(
