@@ -28,7 +28,7 @@ const INDEX: u8 = 2;
 /// Upper bound on the encoding overhead per string, in bytes.
 const OVERHEAD: usize = 16;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum CatalogEntry {
     /// The source code of a function library.
     Library(Vec<u8>),
@@ -36,7 +36,7 @@ pub enum CatalogEntry {
 }
 
 /// The definition of a search index. Its schema is not validated until a server loads it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct IndexEntry {
     pub name: Vec<u8>,
     pub aliases: BTreeSet<Vec<u8>>,

@@ -2,7 +2,7 @@
 //! current data. The server's `replacement` module does the loading on behalf of a connection or
 //! thread.
 
-use std::ops::Deref;
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -22,7 +22,7 @@ pub struct StagedDataset {
     /// A random ID for this dataset replacement. It is also stored in the replacement marker.
     id: u64,
     /// The entries of the new catalog.
-    catalog: Mutex<Vec<CatalogEntry>>,
+    catalog: Mutex<StagedCatalog>,
     /// The database that is selected at the start of the next `REPLACEDATA ADD`.
     database: Mutex<Database>,
     /// Data buffered by `REPLACEDATA PART`, to be prepended to the payload of the next `ADD`.
@@ -35,6 +35,14 @@ pub struct StagedDataset {
     /// Size of the longest command loaded so far, in bytes.
     longest: AtomicU64,
     has_ended: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct StagedCatalog {
+    /// The entries in the order of their arrival.
+    entries: Vec<Arc<CatalogEntry>>,
+    known: HashSet<Arc<CatalogEntry>>,
+    encoded_bytes: usize,
 }
 
 #[derive(Debug, Default)]
@@ -67,23 +75,27 @@ impl StagedDataset {
         self.longest.load(Ordering::Relaxed)
     }
 
-    /// Adds an entry to the new catalog if `check` finds it compatible with the existing entries.
+    /// Adds an entry to the new catalog if `check` accepts the resulting count and encoded size.
     /// Duplicates are ignored because every master of a Redis Cluster sends all function libraries.
     pub fn add_entry(
         &self,
         entry: CatalogEntry,
-        check: impl FnOnce(&[CatalogEntry], &CatalogEntry) -> CommandResult,
+        check: impl FnOnce(usize, usize) -> CommandResult,
     ) -> CommandResult {
-        let mut entries = self.catalog.lock();
-        if !entries.contains(&entry) {
-            check(&entries, &entry)?;
-            entries.push(entry);
+        let mut catalog = self.catalog.lock();
+        if !catalog.known.contains(&entry) {
+            let encoded_bytes = catalog.encoded_bytes + entry.max_encoded_length();
+            check(catalog.entries.len() + 1, encoded_bytes)?;
+            let entry = Arc::new(entry);
+            catalog.encoded_bytes = encoded_bytes;
+            catalog.known.insert(Arc::clone(&entry));
+            catalog.entries.push(entry);
         }
         Ok(())
     }
 
-    pub fn catalog_entries(&self) -> impl Deref<Target = Vec<CatalogEntry>> {
-        self.catalog.lock()
+    pub fn catalog_entries(&self) -> Vec<Arc<CatalogEntry>> {
+        self.catalog.lock().entries.clone()
     }
 
     /// Returns the number of bytes buffered for the next `REPLACEDATA ADD`.

@@ -210,7 +210,7 @@ impl BackupSource for ShardBackupSource<'_> {
 
     fn functions(&self) -> Result<Vec<u8>> {
         let current = self.server.catalog.current_catalog(&self.server.data);
-        let entries = current.map_err(|error| self.failed(error))?.usable_entries();
+        let entries = current.map_err(|error| self.failed(error))?.entries();
         Ok(catalog::replace_catalog_command(&entries).to_resp_bytes())
     }
 

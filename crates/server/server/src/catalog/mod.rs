@@ -12,6 +12,7 @@ use std::sync::Arc;
 use aryavarth_indexer::{IndexDefinition, command_error};
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_lua::Library;
 use aryavarth_resp::Args;
 use aryavarth_types::catalog::{
     CatalogEntry, ConflictPolicy, IndexEntry, MAX_BYTES, decode, encode,
@@ -22,6 +23,9 @@ use crate::scripting::budget::CatalogBudget;
 use crate::scripting::functions::Libraries;
 use crate::scripting::loading_host::{CancellationCheck, NEVER_CANCELLED};
 
+/// Loads and restores add libraries in batches of this many bytes, because every change copies and
+/// stores the whole catalog.
+pub(crate) const LIBRARY_BATCH_BYTES: usize = 4 << 20;
 /// Maximum number of indexes and aliases. The limit exists because every write is matched against
 /// the prefixes of all indexes.
 const MAX_INDEXES: usize = 512;
@@ -54,6 +58,29 @@ impl Catalog {
     pub fn deserialize(data: &Data, stored: &[u8]) -> Result<Catalog, CommandError> {
         let entries = decode(stored).map_err(CommandError::from_reason)?;
         Ok(Catalog::default().successor(data, entries))
+    }
+
+    /// Replaces all entries with those of a backup or a primary. Libraries that fail to load are
+    /// retained, because the source may hold them in the same state.
+    ///
+    /// # Errors
+    /// Fails if an index definition or the first line of a library is invalid.
+    pub fn replace_entries(&mut self, data: &Data, entries: Vec<CatalogEntry>) -> CommandResult {
+        let mut checked = Catalog::default();
+        for entry in &entries {
+            match entry {
+                CatalogEntry::Library(code) => {
+                    Library::new(code).map_err(CommandError::from_reason)?;
+                }
+                CatalogEntry::Index(index) => {
+                    checked
+                        .add_index(IndexDefinition::from_entry(index).map_err(command_error)?)?;
+                }
+            }
+        }
+        drop(checked);
+        *self = self.successor(data, entries);
+        Ok(())
     }
 
     /// Returns whether `entries` contains any library that this catalog has not loaded.
@@ -90,9 +117,15 @@ impl Catalog {
             }
         }
         let budget = CatalogBudget::for_stored(data);
+        let index_bytes = catalog.index_memory();
         for (entry, code) in new_libraries {
-            if let Err(error) = catalog.add(entry, ConflictPolicy::Replace, budget, NEVER_CANCELLED)
-            {
+            if let Err(error) = catalog.libraries.add(
+                code,
+                ConflictPolicy::Replace,
+                budget,
+                index_bytes,
+                NEVER_CANCELLED,
+            ) {
                 log_failure(entry, &error);
                 catalog.libraries.insert_unloadable_library(code, &error);
             }
@@ -114,16 +147,15 @@ impl Catalog {
     /// # Errors
     /// Fails if the catalog exceeds the size limit.
     pub fn serialize(&self) -> Result<Vec<u8>, CommandError> {
-        let mut entries = self.usable_entries();
-        entries.extend(self.libraries.unloaded_entries());
-        check_size(entries.iter())?;
+        let entries = self.entries();
+        check_size(entries.iter().map(CatalogEntry::max_encoded_length).sum())?;
         Ok(encode(&entries))
     }
 
-    /// Returns all entries except the libraries that failed to load for a reason other than memory.
-    pub fn usable_entries(&self) -> Vec<CatalogEntry> {
+    /// Returns all entries, including the libraries that failed to load.
+    pub fn entries(&self) -> Vec<CatalogEntry> {
         let indexes = self.indexes.values().map(|it| CatalogEntry::Index(it.to_entry()));
-        self.libraries.usable_entries().chain(indexes).collect()
+        self.libraries.entries().chain(indexes).collect()
     }
 
     /// Adds a function library or an index definition.
@@ -204,10 +236,6 @@ pub(crate) fn parse_index_entry(args: Args<'_>) -> Result<CatalogEntry, CommandE
 
 /// Checks the catalog's total size. Changes and restores share this limit, so that every backup can
 /// be restored.
-pub(crate) fn check_size<'e>(entries: impl Iterator<Item = &'e CatalogEntry>) -> CommandResult {
-    if entries.map(CatalogEntry::max_encoded_length).sum::<usize>() > MAX_BYTES {
-        Err(TOO_LARGE)
-    } else {
-        Ok(())
-    }
+pub(crate) fn check_size(encoded_bytes: usize) -> CommandResult {
+    if encoded_bytes > MAX_BYTES { Err(TOO_LARGE) } else { Ok(()) }
 }

@@ -13,6 +13,7 @@
 mod transaction;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use aryavarth::WriteBatch;
 use aryavarth_indexer::IndexDefinition;
@@ -25,7 +26,7 @@ use aryavarth_topology::{MAX_SETTING_VALUE, Topology};
 use aryavarth_types::catalog::{CatalogEntry, decode, encode};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::Catalog;
 use crate::psync::primary::state::Primary;
@@ -53,6 +54,8 @@ pub(crate) struct CatalogStore {
     load: Mutex<Load>,
     /// Serializes catalog changes. This lock must be acquired before any key lock.
     changing: Mutex<()>,
+    /// Number of threads that are waiting for `changing`.
+    waiting: AtomicUsize,
     /// On a replicated server, the catalog most recently sent to the replication feed.
     described: Mutex<Described>,
 }
@@ -224,6 +227,18 @@ impl CatalogStore {
         catalog
     }
 
+    fn lock_for_change(&self) -> MutexGuard<'_, ()> {
+        self.waiting.fetch_add(1, Ordering::Relaxed);
+        let guard = self.changing.lock();
+        self.waiting.fetch_sub(1, Ordering::Relaxed);
+        guard
+    }
+
+    /// Returns whether another change is waiting for the one in progress.
+    pub(crate) fn has_waiting_change(&self) -> bool {
+        self.waiting.load(Ordering::Relaxed) > 0
+    }
+
     /// Applies `change` to the catalog, and blocks until the result is durable. If another node
     /// modifies the catalog concurrently, `change` is called again.
     ///
@@ -235,7 +250,7 @@ impl CatalogStore {
         primary: &Primary,
         change: impl Fn(&mut Catalog) -> CommandResult,
     ) -> CommandResult {
-        let _changing = self.changing.lock();
+        let _changing = self.lock_for_change();
         let Some(cluster) = self.cluster.as_deref() else {
             let catalog = self.changed(data, &change)?;
             let payload = catalog.serialize()?;

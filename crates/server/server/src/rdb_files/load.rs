@@ -20,7 +20,8 @@ use aryavarth_os::process::usable_memory;
 use aryavarth_resp::{ErrorKind, cmd};
 use aryavarth_settings::{Config, Switch};
 use aryavarth_types::append_only::{AofCommandReader, AofReadError};
-use aryavarth_types::rdb::{RdbError, RdbItem, RdbReader, is_rdb_file};
+use aryavarth_types::catalog::{self, CatalogEntry};
+use aryavarth_types::rdb::{RdbError, RdbItem, RdbReader, catalog_entry_from_library, is_rdb_file};
 
 use super::applier::{CommandApplier, RejectedCommand, rdb_item_to_commands, spool_file_factory};
 use super::found::RedisFilesToLoad;
@@ -28,6 +29,7 @@ use super::indexes::{IndexFlushDetector, drop_indexes_except};
 use super::recent_keys::RecentKeys;
 use super::save::{check_running, dump_path};
 use super::{own_files, space};
+use crate::catalog::LIBRARY_BATCH_BYTES;
 use crate::server::Server;
 
 /// Maximum number of command batches in flight during a load.
@@ -213,6 +215,29 @@ fn with_others(reason: String, mut reader: RdbReader<impl BufRead>) -> String {
     }
 }
 
+/// Consecutive libraries of an RDB file, which are loaded by one command.
+#[derive(Default)]
+struct LibraryBatch {
+    entries: Vec<CatalogEntry>,
+    bytes: usize,
+    /// The offset of the first library in the file, or `None` if the batch is empty.
+    offset: Option<u64>,
+}
+
+impl LibraryBatch {
+    fn push(&mut self, entry: CatalogEntry, offset: u64) {
+        self.offset.get_or_insert(offset);
+        self.bytes += entry.max_encoded_length();
+        self.entries.push(entry);
+    }
+
+    fn send(&mut self, applier: &mut CommandApplier<'_>) {
+        let Some(offset) = self.offset else { return };
+        let payload = catalog::encode(&std::mem::take(self).entries);
+        applier.add(&cmd("FUNCTION").arg("RESTORE").arg(payload).arg("REPLACE"), offset);
+    }
+}
+
 struct Loader<'s> {
     server: &'s Server,
     flushes: IndexFlushDetector,
@@ -267,6 +292,7 @@ impl Loader<'_> {
             .with_memory_limit(input_memory_limit())
             .with_chunked_reading(spool_file_factory(self.directory.clone()));
         let mut offset = reader.offset();
+        let mut libraries = LibraryBatch::default();
         loop {
             let _step = BulkJob::Load.begin_step();
             let before = reader.offset();
@@ -280,8 +306,16 @@ impl Loader<'_> {
             if let Ok(Some(item)) = &read {
                 self.keys.record_item(offset, item);
             }
+            let is_library = matches!(read, Ok(Some(RdbItem::Library(_))));
+            if !is_library || libraries.bytes >= LIBRARY_BATCH_BYTES {
+                libraries.send(&mut self.applier);
+            }
             match read {
                 Ok(None) => break,
+                // A batch fails as a whole, so libraries that may be skipped are sent individually.
+                Ok(Some(RdbItem::Library(code))) if !self.skips => {
+                    libraries.push(catalog_entry_from_library(code), offset);
+                }
                 Ok(Some(item)) => match rdb_item_to_commands(item) {
                     Ok(commands) => commands.iter().for_each(|it| self.applier.add(it, offset)),
                     Err(detail) if self.skips => self.skip(self.refused(offset, detail))?,

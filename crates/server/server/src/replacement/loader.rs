@@ -149,11 +149,10 @@ impl<'s> StagingLoader<'s> {
 
     fn add_entry(&self, entry: CatalogEntry) -> CommandResult {
         let budget = CatalogBudget::for_stored(&self.server.data);
-        self.staging.add_entry(entry, |others, entry| {
-            let entries = others.iter().chain([entry]);
-            check_size(entries.clone())?;
+        self.staging.add_entry(entry, |count, encoded_bytes| {
+            check_size(encoded_bytes)?;
             // The entries are measured at the commit. Until then, only their text takes memory.
-            budget.check_change(0, entries.map(CatalogEntry::max_encoded_length).sum())
+            budget.check_change(0, encoded_bytes + count * size_of::<CatalogEntry>())
         })
     }
 

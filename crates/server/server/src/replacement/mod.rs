@@ -204,7 +204,7 @@ fn check_room(data: &Data, staging: &StagedDataset) -> Result<(), ReplacementCom
 fn compile(data: &Data, staging: &StagedDataset) -> Result<Catalog, CommandError> {
     let budget = CatalogBudget::for_stored(data);
     let mut catalog = Catalog::default();
-    for entry in staging.catalog_entries().iter() {
+    for entry in &staging.catalog_entries() {
         match catalog.add(entry, ConflictPolicy::Replace, budget, NEVER_CANCELLED) {
             Err(error) if data.config().snapshot().skip_unreadable == Switch::Yes => {
                 tracing::warn!(%error, "skipped a function library or search index");

@@ -12,11 +12,13 @@ use aryavarth_acl::spec::SpecialCommand;
 use aryavarth_acl::spec::flags::KeyFlags;
 use aryavarth_backup::{Error, Result};
 use aryavarth_resp::{Args, Decoder, cmd};
+use aryavarth_types::catalog::CatalogEntry;
 use aryavarth_types::integer::parse_i64;
-use aryavarth_types::rdb::is_fragment_command;
+use aryavarth_types::rdb::{catalog_entry_from_library, is_fragment_command};
 use aryavarth_types::validity::format_key_for_message;
 
 use super::{decode_single_command, failed};
+use crate::catalog::LIBRARY_BATCH_BYTES;
 use crate::rdb_files::{CommandApplier, RejectedCommand};
 use crate::server::Server;
 
@@ -84,6 +86,9 @@ pub(super) struct RestoreWriter<'s> {
     unanswered: VecDeque<Unanswered>,
     /// The first error for each corrupt key, by database and name.
     corrupt: BTreeMap<Key, String>,
+    /// The libraries of consecutive `FUNCTION LOAD` commands, which are stored together.
+    libraries: Vec<CatalogEntry>,
+    library_bytes: usize,
 }
 
 impl<'s> RestoreWriter<'s> {
@@ -100,18 +105,46 @@ impl<'s> RestoreWriter<'s> {
             sent: 0,
             unanswered: VecDeque::new(),
             corrupt: BTreeMap::new(),
+            libraries: Vec::new(),
+            library_bytes: 0,
         })
     }
 
     /// Queues an encoded command. A returned error may come from an earlier command.
     pub fn enqueue_command(&mut self, database: u16, command: Vec<u8>) -> Result<()> {
-        decode_single_command(&mut Decoder::default(), &command)?;
+        let mut decoder = Decoder::default();
+        let words = decode_single_command(&mut decoder, &command)?;
+        let spec = self.server.acl.commands.find_for_request(words);
+        if spec.is_some_and(|it| it.special == SpecialCommand::FunctionLoad) {
+            self.libraries.push(catalog_entry_from_library(words[words.len() - 1].to_vec()));
+            self.library_bytes += command.len();
+            let is_full = self.library_bytes >= LIBRARY_BATCH_BYTES;
+            return if is_full { self.store_libraries() } else { Ok(()) };
+        }
+        self.store_libraries()?;
         if std::mem::replace(&mut self.database, database) != database {
             self.add(cmd("SELECT").number_arg(database.into()).to_resp_bytes())?;
         }
         let in_flight = usize::from(command.len() < LONG_COMMAND);
         self.add(command)?;
         if self.applier.is_full() { self.flush(in_flight) } else { Ok(()) }
+    }
+
+    /// Adds the collected libraries to the catalog, including any that fail to load.
+    fn store_libraries(&mut self) -> Result<()> {
+        if self.libraries.is_empty() {
+            return Ok(());
+        }
+        self.flush(0)?;
+        let libraries = std::mem::take(&mut self.libraries);
+        self.library_bytes = 0;
+        let server = self.server;
+        let stored = server.catalog.apply_change(&server.data, &server.primary, |catalog| {
+            let mut entries = catalog.entries();
+            entries.extend_from_slice(&libraries);
+            catalog.replace_entries(&server.data, entries)
+        });
+        stored.map_err(failed)
     }
 
     fn add(&mut self, command: Vec<u8>) -> Result<()> {
@@ -144,6 +177,7 @@ impl<'s> RestoreWriter<'s> {
     /// Waits for all pending commands to finish, and then deletes the corrupt keys. Returns one
     /// message per deleted key.
     pub fn delete_skipped_keys(&mut self) -> Result<Vec<String>> {
+        self.store_libraries()?;
         self.flush(0)?;
         self.on_refusal = RejectedKeyPolicy::Fail;
         let mut messages = Vec::new();
@@ -244,6 +278,7 @@ fn message(database: u16, key: &[u8], error: &str) -> String {
 mod tests {
     use aryavarth_resp::Command;
     use aryavarth_settings::{Config, ConfigSources};
+    use aryavarth_types::catalog::replace_catalog_command;
     use aryavarth_types::rdb::{self, Object, Stream};
 
     use super::*;
@@ -258,12 +293,24 @@ mod tests {
         let running = start_without_listeners(config, &sources).unwrap();
         let mut writer = RestoreWriter::open(running.server(), RejectedKeyPolicy::Skip).unwrap();
         for command in commands {
-            writer.enqueue_command(0, command.clone().to_resp_bytes()).unwrap();
+            writer.enqueue_command(0, command.to_resp_bytes()).unwrap();
         }
         check(running.server(), writer.delete_skipped_keys().unwrap());
         drop(writer);
         running.server().shutdown();
         running.wait().unwrap();
+    }
+
+    #[test]
+    fn a_library_that_fails_to_load_is_restored_and_backed_up_again() {
+        let entries = [CatalogEntry::Library(b"#!lua name=broken\nretur".to_vec())];
+        for command in [entries[0].restore_command(), replace_catalog_command(&entries)] {
+            restore(&[command], |server, _| {
+                let catalog = server.catalog.current_catalog(&server.data).unwrap();
+                assert_eq!(catalog.entries(), entries);
+                assert!(catalog.libraries.unknown_function_error().to_string().contains("broken"));
+            });
+        }
     }
 
     #[test]

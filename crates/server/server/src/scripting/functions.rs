@@ -1,6 +1,6 @@
 //! Loads and stores the Lua function libraries managed by `FUNCTION`.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ const LOADING_TIME_OF_STORED: Duration = Duration::from_secs(5);
 /// and bound the number of libraries that a starting server has to load.
 const LIBRARY_OVERHEAD: usize = 4 << 10;
 /// Bytes charged for a function's entries in lookup tables, excluding its name.
-const FUNCTION_OVERHEAD: usize = 128;
+const FUNCTION_OVERHEAD: usize = 256;
 
 /// A successfully loaded library and the functions that it registers.
 #[derive(Debug)]
@@ -37,6 +37,19 @@ pub(crate) struct LoadedLibrary {
     memory: usize,
 }
 
+/// A function's name in lowercase, the name of its library, and its index in that library.
+type LowercaseKey = (Arc<[u8]>, Arc<str>, usize);
+
+impl LoadedLibrary {
+    fn lowercase_keys(&self) -> impl Iterator<Item = LowercaseKey> {
+        let library = Arc::<str>::from(self.library.name());
+        self.functions.iter().enumerate().map(move |(number, info)| {
+            let name = Arc::<[u8]>::from(info.name.as_bytes().to_ascii_lowercase());
+            (name, Arc::clone(&library), number)
+        })
+    }
+}
+
 /// All libraries, by name.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Libraries {
@@ -47,6 +60,10 @@ pub(crate) struct Libraries {
     over_budget: BTreeMap<String, Library>,
     /// The library and index of each function, by the function's exact name.
     functions: BTreeMap<Arc<[u8]>, (Arc<LoadedLibrary>, usize)>,
+    /// All functions, for case-insensitive lookups.
+    lowercase: BTreeSet<LowercaseKey>,
+    /// An upper bound on the length of the function names, in bytes.
+    longest_name: usize,
     /// The total memory of the loaded libraries, in bytes.
     memory: usize,
 }
@@ -62,16 +79,32 @@ impl Libraries {
         if let Some((library, number)) = self.functions.get(function) {
             return Some((library, *number));
         }
-        self.iter().find_map(|library| {
-            let mut functions = library.functions.iter();
-            let number =
-                functions.position(|info| info.name.as_bytes().eq_ignore_ascii_case(function))?;
-            Some((library, number))
-        })
+        if function.len() > self.longest_name {
+            return None;
+        }
+        let start: LowercaseKey = (function.to_ascii_lowercase().into(), Arc::from(""), 0);
+        let first = self.lowercase.range(start..).next();
+        let (_, library, number) = first.filter(|key| key.0.eq_ignore_ascii_case(function))?;
+        Some((self.loaded.get(&**library)?, *number))
     }
 
+    /// Returns whether a library is stored, even if it could not be loaded.
     pub fn has_library(&self, name: &str) -> bool {
         self.loaded.contains_key(name)
+            || self.unloaded.contains_key(name)
+            || self.over_budget.contains_key(name)
+    }
+
+    /// Returns the error for an unknown function, which may belong to a library that is not loaded.
+    pub fn unknown_function_error(&self) -> CommandError {
+        match (self.check_all_fit(), self.unloaded.keys().next()) {
+            (Err(error), _) => error,
+            (Ok(()), None) => CommandError::text("ERR Function not found"),
+            (Ok(()), Some(name)) => CommandError::from_reason(format!(
+                "Function not found; the stored library '{name:.128}' failed to load: see the log, \
+                 and use FUNCTION LOAD REPLACE or FUNCTION DELETE"
+            )),
+        }
     }
 
     /// Returns the memory of the loaded libraries, in bytes.
@@ -85,7 +118,7 @@ impl Libraries {
     }
 
     /// Fails with advice for the operator if a stored library does not fit into the memory budget.
-    pub fn check_all_fit(&self) -> CommandResult {
+    fn check_all_fit(&self) -> CommandResult {
         let Some(name) = self.over_budget.keys().next() else { return Ok(()) };
         Err(CommandError::from_reason(format!(
             "the stored library '{name:.128}' exceeds the memory budget and is not loaded: remove \
@@ -116,7 +149,7 @@ impl Libraries {
             return Err(CommandError::text("ERR the definition of an index is malformed"));
         }
         let is_over_budget = self.over_budget.contains_key(&name);
-        if (self.has_library(&name) || is_over_budget) && if_exists == ConflictPolicy::Refuse {
+        if self.has_library(&name) && if_exists == ConflictPolicy::Refuse {
             return Err(CommandError::from_reason(format!("Library '{name}' already exists")));
         }
         // At the next start, a library that is over budget now could displace the new one.
@@ -150,7 +183,9 @@ impl Libraries {
         self.remove(loaded.library.name());
         for (number, info) in loaded.functions.iter().enumerate() {
             self.functions.insert(info.name.as_bytes().into(), (Arc::clone(loaded), number));
+            self.longest_name = self.longest_name.max(info.name.len());
         }
+        self.lowercase.extend(loaded.lowercase_keys());
         self.memory += loaded.memory;
         self.loaded.insert(loaded.library.name().to_owned(), Arc::clone(loaded));
     }
@@ -162,6 +197,9 @@ impl Libraries {
         };
         for info in &loaded.functions {
             self.functions.remove(info.name.as_bytes());
+        }
+        for key in loaded.lowercase_keys() {
+            self.lowercase.remove(&key);
         }
         self.memory -= loaded.memory;
         true
@@ -179,18 +217,14 @@ impl Libraries {
         }
     }
 
-    /// Returns the source code of the libraries that are loaded or only lack memory.
-    pub fn usable_code(&self) -> impl Iterator<Item = &[u8]> {
+    /// Returns the source code of all libraries, starting with those that are loaded.
+    pub fn source_code(&self) -> impl Iterator<Item = &[u8]> {
         let loaded = self.iter().map(|loaded| &loaded.library);
-        loaded.chain(self.over_budget.values()).map(Library::code)
+        loaded.chain(self.over_budget.values()).chain(self.unloaded.values()).map(Library::code)
     }
 
-    pub fn usable_entries(&self) -> impl Iterator<Item = CatalogEntry> {
-        self.usable_code().map(|code| CatalogEntry::Library(code.to_vec()))
-    }
-
-    pub fn unloaded_entries(&self) -> impl Iterator<Item = CatalogEntry> {
-        self.unloaded.values().map(|library| CatalogEntry::Library(library.code().to_vec()))
+    pub fn entries(&self) -> impl Iterator<Item = CatalogEntry> {
+        self.source_code().map(|code| CatalogEntry::Library(code.to_vec()))
     }
 }
 
@@ -218,7 +252,8 @@ fn load(
             return Err(budget.exceeded());
         }
         let functions = functions.map_err(CommandError::from_reason)?;
-        let size = |info: &FunctionInfo| info.memory_usage() + info.name.len() + FUNCTION_OVERHEAD;
+        let size =
+            |info: &FunctionInfo| info.memory_usage() + 2 * info.name.len() + FUNCTION_OVERHEAD;
         let memory = source_memory(&library)
             + functions.iter().map(size).sum::<usize>()
             + interpreter.measure_live_memory().saturating_sub(empty);

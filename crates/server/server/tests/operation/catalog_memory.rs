@@ -1,6 +1,11 @@
 //! Tests the memory budget that function libraries and index definitions share.
 
-use aryavarth_testkit::{Connection, Reply, TestServer};
+use aryavarth_testkit::{Connection, Reply, TestServer, eventually};
+use aryavarth_types::catalog::CatalogEntry;
+use aryavarth_types::rdb::{Format, RdbWriter};
+
+use super::redis_data_files::connect_when_loaded;
+use super::service::Service;
 
 const OVER_BUDGET: &str = "memory budget";
 
@@ -92,4 +97,48 @@ fn a_stored_library_above_the_budget_is_reported_and_kept() {
     client.call(&[b"CONFIG", b"SET", b"script-memory-limit", b"64mb"]);
     client.call(&[b"FUNCTION", b"RESTORE", &dump, b"FLUSH"]);
     assert_eq!(client.call(&[b"FCALL", b"large", b"0"]), Reply::Integer(3_000_000));
+}
+
+/// Starts a server whose catalog has a budget of 2 MiB, from a dump with `count` libraries that
+/// each retain `bytes` bytes.
+fn start_from_dump(count: usize, bytes: usize) -> (tempfile::TempDir, Service) {
+    let library = |number| CatalogEntry::Library(retaining(&format!("f{number}"), bytes).into());
+    let mut writer = RdbWriter::begin(Vec::new(), Format::Redis7, &[]).unwrap();
+    writer.write_catalog(&(0..count).map(library).collect::<Vec<_>>()).unwrap();
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join("dump.rdb"), writer.finish().unwrap()).unwrap();
+    let service =
+        Service::start_with_redis_options(directory.path(), &[&["script-memory-limit", "8mb"]]);
+    (directory, service)
+}
+
+#[test]
+fn a_dump_above_the_budget_stops_the_start_with_advice() {
+    let (_directory, service) = start_from_dump(15, 440_000);
+    eventually("the server stops", || service.server().data.shutdown_signal().is_requested());
+    let error = service.stop().unwrap_err().to_string();
+    for part in ["dump.rdb", OVER_BUDGET, "script-memory-limit"] {
+        assert!(error.contains(part), "{error}");
+    }
+}
+
+#[test]
+fn the_libraries_of_a_dump_are_stored_together() {
+    let (_directory, service) = start_from_dump(100, 7);
+    let mut client = connect_when_loaded(&service);
+    assert_eq!(redis::cmd("FCALL").arg("f99").arg(0).query::<i64>(&mut client).unwrap(), 7);
+    assert!(service.server().data.last_sequence().0 < 100);
+}
+
+#[test]
+fn functions_whose_names_differ_in_case_are_found_and_removed_separately() {
+    let server = start();
+    let client = &mut server.client();
+    client.call(&[b"FUNCTION", b"LOAD", retaining("Ab", 1).as_bytes()]);
+    client.call(&[b"FUNCTION", b"LOAD", retaining("aB", 2).as_bytes()]);
+    assert_eq!(client.call(&[b"FCALL", b"aB", b"0"]), Reply::Integer(2));
+    assert_eq!(client.call(&[b"FCALL", b"AB", b"0"]), Reply::Integer(1));
+    client.call(&[b"FUNCTION", b"DELETE", b"Ab"]);
+    assert_eq!(client.call(&[b"FCALL", b"AB", b"0"]), Reply::Integer(2));
+    assert!(ask(client, &["FCALL", "a", "0"]).contains("not found"));
 }

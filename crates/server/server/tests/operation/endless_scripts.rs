@@ -3,10 +3,13 @@
 
 use std::io::Read;
 use std::net::TcpStream;
+use std::time::{Duration, Instant};
 
 use aryavarth_client::Connection;
 use aryavarth_resp::{Value, cmd};
 use aryavarth_testkit::eventually;
+use aryavarth_types::catalog::CatalogEntry;
+use aryavarth_types::rdb;
 
 use super::service::Service;
 
@@ -198,4 +201,46 @@ fn code_that_is_slow_to_compile_can_be_stopped() {
     operator.await_script();
     assert!(operator.ask("SCRIPT KILL").is_ok());
     assert_error(&user.reply(), "killed by user");
+}
+
+/// Starts a `FUNCTION RESTORE` of many libraries that each compile within their own time limit, and
+/// waits until it has begun to compile them.
+fn begin_slow_restore(user: &mut Client, operator: &mut Client) {
+    let library = |number| {
+        let code = format!(
+            "#!lua name=l{number}\nfor i = 1, 2000000 do end \
+             redis.register_function('f{number}', function(a) return a{} end)",
+            " and a".repeat(200)
+        );
+        CatalogEntry::Library(code.into())
+    };
+    let payload = rdb::encode_functions(&(0..3000).map(library).collect::<Vec<_>>());
+    user.0.send(&cmd("FUNCTION").arg("RESTORE").arg(payload).to_resp_bytes()).unwrap();
+    eventually("the command has arrived", || {
+        let Value::Bulk(list) = operator.ask("CLIENT LIST") else { panic!("no client list") };
+        String::from_utf8_lossy(&list).contains("function|restore")
+    });
+    // Nothing that a client can observe shows that the command's thread has locked the catalog.
+    std::thread::sleep(Duration::from_millis(500));
+}
+
+#[test]
+fn deleting_a_user_stops_the_compilation_of_its_libraries() {
+    let (_service, mut user, mut operator) = start();
+    assert!(operator.ask("ACL SETUSER loader on nopass +function").is_ok());
+    assert!(user.ask("AUTH loader x").is_ok());
+    let began = Instant::now();
+    begin_slow_restore(&mut user, &mut operator);
+    assert_eq!(operator.ask("ACL DELUSER loader"), Value::Integer(1));
+    assert_error(&operator.ask("FUNCTION DELETE l0"), "not found");
+    // After 5 seconds, the restore would have yielded to the deletion anyway.
+    assert!(began.elapsed() < Duration::from_secs(5));
+}
+
+#[test]
+fn a_slow_function_restore_yields_to_other_changes() {
+    let (_service, mut user, mut operator) = start();
+    begin_slow_restore(&mut user, &mut operator);
+    assert!(operator.ask("FUNCTION FLUSH").is_ok());
+    assert_error(&user.reply(), "nothing was restored");
 }

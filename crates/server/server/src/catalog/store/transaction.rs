@@ -30,7 +30,7 @@ impl CatalogStore {
     /// # Errors
     /// Fails if the stored catalog cannot be read.
     pub(crate) fn lock(&self, data: &Data) -> Result<CatalogLock<'_>, CommandError> {
-        let changing = self.changing.lock();
+        let changing = self.lock_for_change();
         let setting = self.cluster.as_deref().and_then(setting);
         Ok(CatalogLock {
             store: self,

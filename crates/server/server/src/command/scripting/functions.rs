@@ -5,6 +5,7 @@
 //! succeeds.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use aryavarth_acl::spec::{CommandProperties, ExecutingNode, SpecialCommand, arg};
 use aryavarth_base::clock;
@@ -34,6 +35,17 @@ use crate::server::Server;
 /// have to wait for the log.
 const CHANGE: &str = "write noscript no_multi";
 const TO_ALL: &[&str] = &["request_policy:all_shards", "response_policy:all_succeeded"];
+
+/// How long a client's `FUNCTION RESTORE` may delay other changes of the catalog. There is no limit
+/// while none is waiting, so that every dump can be restored.
+const MAX_RESTORE_DELAY: Duration = Duration::from_secs(5);
+const DELAYS_OTHERS: CommandError = CommandError::limit(
+    "ERR FUNCTION RESTORE took more than 5 seconds while another change of functions or indexes \
+     was waiting; nothing was restored",
+);
+/// A trusted payload may expand to `1 / INPUT_PART` of the memory for one input, which leaves room
+/// for the copies that storing it requires.
+const INPUT_PART: usize = 8;
 
 pub(crate) const COMMANDS: &[Command] =
     &[
@@ -170,8 +182,7 @@ const SUBCOMMANDS: &[Command] = &[
 fn call(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let libraries = &cx.catalog()?.libraries;
     let Some((library, number)) = libraries.find(&args[1]) else {
-        libraries.check_all_fit()?;
-        return Err(CommandError::text("ERR Function not found"));
+        return Err(libraries.unknown_function_error());
     };
     let keys = integer::parse_i64(&args[2])
         .ok_or(CommandError::text("ERR Bad number of keys provided"))?;
@@ -319,12 +330,12 @@ fn dump_all(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) 
     let sender = cx.session.request_origin();
     cx.offload(reply, move |server, reply| {
         // The code is copied into the entries and into the payload before it reaches the reply.
-        let code_bytes: usize = catalog.libraries.usable_code().map(<[u8]>::len).sum();
+        let code_bytes: usize = catalog.libraries.source_code().map(<[u8]>::len).sum();
         let mut charge = server.data.new_memory_charge(sender);
         if !charge.try_charge(2 * code_bytes) {
             return Err(NO_MEMORY);
         }
-        let entries: Vec<CatalogEntry> = catalog.libraries.usable_entries().collect();
+        let entries: Vec<CatalogEntry> = catalog.libraries.entries().collect();
         reply.bulk(&rdb::encode_functions(&entries));
         Ok(())
     })
@@ -349,10 +360,19 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
     let is_whole = cx.session.request_origin().is_trusted();
     let wanted = if replaces { ConflictPolicy::Replace } else { ConflictPolicy::Refuse };
     let check_client = cx.data_context().work_budget().disconnect_checker();
+    // Time spent waiting counts too, so that the delays of queued commands do not add up.
+    let deadline = clock::monotonic_now() + MAX_RESTORE_DELAY;
     let add = move |server: &Server, catalog: &mut Catalog| {
-        let check_cancelled = || check_client().and_then(|()| check_not_closing(&server.data));
+        let check_cancelled = || {
+            if !is_whole && server.catalog.has_waiting_change() && clock::monotonic_now() > deadline
+            {
+                return Err(DELAYS_OTHERS);
+            }
+            check_client().and_then(|()| check_not_closing(&server.data))
+        };
+        let trusted_limit = server.data.client_memory().input_limit() as usize / INPUT_PART;
         let entries = contain_panic("payload of FUNCTION RESTORE", || match is_whole {
-            true => catalog::decode_with_limit(&payload, budget.max_code_bytes()),
+            true => catalog::decode_with_limit(&payload, trusted_limit),
             false => rdb::decode_functions(&payload, budget.max_code_bytes()),
         })?;
         let entries = entries.map_err(|error| match error {
@@ -360,7 +380,7 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
             error => CommandError::from_reason(error),
         })?;
         match (flushes, is_whole) {
-            (true, true) => *catalog = Catalog::default(),
+            (true, true) => return catalog.replace_entries(&server.data, entries),
             (true, false) => catalog.libraries = Libraries::default(),
             (false, _) => {}
         }
@@ -376,7 +396,12 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
                     )));
                 }
             }
-            catalog.add(&entry, if_exists, budget, &check_cancelled)?;
+            catalog.add(&entry, if_exists, budget, &check_cancelled).inspect_err(|error| {
+                if is_whole {
+                    let name = entry.name().escape_ascii();
+                    tracing::error!(%error, %name, "failed to restore a library or search index");
+                }
+            })?;
         }
         Ok(())
     };
