@@ -249,6 +249,12 @@ impl<'m> ContentReader<'m> {
         (!matches.is_empty()).then(|| vectors.collect()).transpose()
     }
 
+    /// Returns the language that the document's `LANGUAGE_FIELD` names, or else that of the schema.
+    pub fn language(&self, schema: &Schema) -> Language {
+        let name = self.text(schema.language_field.as_ref());
+        name.and_then(|name| Language::parse(&name).ok()).unwrap_or(schema.language)
+    }
+
     fn text(&self, selector: Option<&Selector>) -> Option<Vec<u8>> {
         Some(self.read_value(selector?, JsonReplyFormat::First)?.to_text()?.into_owned())
     }
@@ -346,9 +352,8 @@ impl Document {
                 return opened.failure.get().cloned().map_or(Ok(None), Err);
             }
         }
-        let language = opened.text(schema.language_field.as_ref());
+        let language = opened.language(schema);
         let score = opened.text(schema.score_field.as_ref()).and_then(|it| parse_number(&it));
-        let language = language.and_then(|it| Language::parse(&it).ok()).unwrap_or(schema.language);
         let mut length = Length { bytes: 0, memory };
         let fields =
             schema.fields.iter().map(|field| extract(schema, field, language, opened, &mut length));

@@ -22,6 +22,7 @@ pub mod budget;
 mod definition;
 pub mod document;
 pub mod error;
+pub mod highlight;
 mod pending_rows;
 pub mod query;
 mod reply;

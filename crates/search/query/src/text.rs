@@ -1,5 +1,7 @@
 //! Splits text into words, and finds their stems.
 
+use std::ops::Range;
+
 use frostem::{Algorithm, Stemmer};
 
 use crate::error::{Result, SearchError, invalid_request, sanitize_for_error};
@@ -76,6 +78,11 @@ impl Language {
         self.lacks_spaces() && (0..word.len()).any(|at| leading_chinese_char(&word[at..]).is_some())
     }
 
+    /// Returns whether `text` starts with a character that this language tokenizes individually.
+    pub(crate) fn starts_with_ideograph(self, text: &[u8]) -> bool {
+        self.lacks_spaces() && leading_chinese_char(text).is_some()
+    }
+
     /// Returns the stem of a lowercase word.
     pub fn stem(self, word: &[u8]) -> Vec<u8> {
         let stemmer = Stemmer::new(LANGUAGES[usize::from(self.0)].1);
@@ -109,18 +116,32 @@ pub(crate) fn read_escaped(text: &[u8], accepts_byte: impl Fn(u8) -> bool) -> (V
 
 /// Splits text into lowercase words. A backslash makes the next character part of the current word.
 pub(crate) fn tokenize(text: &[u8], language: Language) -> impl Iterator<Item = Vec<u8>> {
+    tokenize_with_ranges(text, language).map(|(_, word)| word)
+}
+
+/// Splits text like [`tokenize`], and also returns the byte range of each word in `text`.
+pub(crate) fn tokenize_with_ranges(
+    text: &[u8],
+    language: Language,
+) -> impl Iterator<Item = (Range<usize>, Vec<u8>)> {
     let mut bytes = text.iter();
     let lacks_spaces = language.lacks_spaces();
     std::iter::from_fn(move || {
         let mut word = Vec::new();
+        let mut range = 0..0;
         loop {
+            range.end = text.len() - bytes.len();
+            if word.is_empty() {
+                range.start = range.end;
+            }
             if lacks_spaces && let Some(sign) = leading_chinese_char(bytes.as_slice()) {
                 if !word.is_empty() {
                     break;
                 }
                 bytes.nth(sign.len_utf8() - 1);
                 if sign.is_alphanumeric() {
-                    return Some(lower_case(sign.to_string().into_bytes()));
+                    range.end += sign.len_utf8();
+                    return Some((range, lower_case(sign.to_string().into_bytes())));
                 }
                 continue;
             }
@@ -132,7 +153,7 @@ pub(crate) fn tokenize(text: &[u8], language: Language) -> impl Iterator<Item = 
                 _ => break,
             }
         }
-        (!word.is_empty()).then(|| lower_case(word))
+        (!word.is_empty()).then(|| (range, lower_case(word)))
     })
 }
 

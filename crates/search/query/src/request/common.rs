@@ -82,7 +82,11 @@ impl<'a> CommonOptions<'a> {
             "WITHCOUNT" | "WITHOUTCOUNT" => {}
             "FORMAT" if words.consume_keyword("STRING") => {}
             "FORMAT" => return Err(SearchError::unsupported(b"FORMAT EXPAND")),
-            "HIGHLIGHT" | "SUMMARIZE" | "EXPLAINSCORE" | "EXPANDER" | "PAYLOAD" => {
+            // `FT.SEARCH` parses these two options itself.
+            "HIGHLIGHT" | "SUMMARIZE" => {
+                return Err(invalid_request(format!("{option} is not supported on FT.AGGREGATE")));
+            }
+            "EXPLAINSCORE" | "EXPANDER" | "PAYLOAD" => {
                 return Err(SearchError::Unsupported(option.to_owned()));
             }
             _ => return Err(invalid_request(format!("Unknown argument `{option}`"))),

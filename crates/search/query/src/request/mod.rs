@@ -17,6 +17,7 @@ use crate::aggregate::{Aggregation, Pipeline};
 use crate::budget::{SearchHost, comparison_weight, sort_within_budget};
 use crate::document::JsonReplyFormat;
 use crate::error::Result;
+use crate::highlight::Highlighter;
 use crate::query::{Query, SimilarityQuery};
 use crate::row::{Direction, RankingKey, Row, SearchResults};
 use crate::schema::{FieldNumber, Schema, Selector, distinct_selectors};
@@ -73,6 +74,7 @@ pub struct ResultOptions {
     pub shows_scores: bool,
     pub(crate) shows_payloads: bool,
     pub(crate) shows_sort_keys: bool,
+    highlighter: Option<Box<Highlighter>>,
 }
 
 /// The options of `WITHCURSOR`.
@@ -145,13 +147,22 @@ impl ParsedSearch {
         if let SearchKind::Aggregate(aggregation) = &self.kind { aggregation.cursor } else { None }
     }
 
+    /// Returns the highlighter of a search that returns content with `HIGHLIGHT` or `SUMMARIZE`.
+    pub fn highlighter(&self) -> Option<&Highlighter> {
+        match &self.kind {
+            SearchKind::Search(listing) => listing.highlighter.as_deref(),
+            SearchKind::Aggregate(_) => None,
+        }
+    }
+
     /// Returns the hash fields or JSON paths that must be read to build a result row.
     pub fn required_fields(&self) -> Vec<&Selector> {
         let is_shown =
             matches!(self.kind, SearchKind::Search(ResultOptions { shows_payloads: true, .. }));
         let payload = self.schema.payload_field.iter().filter(|_| is_shown);
         let named = self.outputs.iter().filter_map(|(_, it)| it.source_field(&self.schema));
-        distinct_selectors(named.chain(payload).collect())
+        let language = self.schema.language_field.iter().filter(|_| self.highlighter().is_some());
+        distinct_selectors(named.chain(payload).chain(language).collect())
     }
 
     /// Returns how many of the schema's fields, counted from the first, an index must contain to

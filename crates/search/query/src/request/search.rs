@@ -1,5 +1,6 @@
 //! Parses `FT.SEARCH`.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use aryavarth_resp::Args;
@@ -13,10 +14,12 @@ use super::{
     ValueOrigin,
 };
 use crate::budget::SearchBudget;
+use crate::document::JsonReplyFormat;
 use crate::error::{Result, check_limit};
+use crate::highlight::{FieldRole, HighlightOptions, Highlighter};
 use crate::query::{self, Node, ProximityConstraint, Query};
 use crate::row::Direction;
-use crate::schema::{FieldKind, Flag, Schema};
+use crate::schema::{DocumentType, FieldKind, Flag, Schema};
 use crate::words::{ArgumentReader, bad_arguments_error, parse_number};
 
 impl ParsedSearch {
@@ -37,6 +40,7 @@ impl ParsedSearch {
         let mut sort = None;
         let mut keys = None;
         let mut filters = Vec::new();
+        let mut highlights = HighlightOptions::default();
         let mut listing = ResultOptions {
             window: 0..defaults.max_search_results.min(10),
             sort: None,
@@ -44,6 +48,7 @@ impl ParsedSearch {
             shows_scores: false,
             shows_payloads: false,
             shows_sort_keys: false,
+            highlighter: None,
         };
         while let Some(option) = words.next_keyword() {
             memory.spend(PARSING_COST)?;
@@ -60,6 +65,8 @@ impl ParsedSearch {
                 "SORTBY" => {
                     sort = Some((words.next_value(&option)?, parse_sort_direction(&mut words)))
                 }
+                "HIGHLIGHT" => highlights.parse_highlight(&mut words, memory)?,
+                "SUMMARIZE" => highlights.parse_summarize(&mut words, memory)?,
                 "FILTER" => filters.push(numeric_filter(&mut words, schema)?),
                 "GEOFILTER" => filters.push(geo_filter(&mut words, schema)?),
                 _ => common.parse(&option, &mut words, schema)?,
@@ -88,12 +95,16 @@ impl ParsedSearch {
                 Some((origin.ok_or_else(|| property_not_loaded_error(name))?, direction));
         }
         listing.shows_content &= returned.as_ref().is_none_or(|names| !names.is_empty());
-        let names = match &returned {
+        let names = match &mut returned {
             _ if !listing.shows_content => Vec::new(),
-            Some(names) => names.clone(),
+            Some(names) => {
+                highlights.arrange_returned(names, schema)?;
+                names.clone()
+            }
             None => {
                 let names = distances.iter().map(|(name, _)| &**name).chain(sort.map(|it| it.0));
-                names.map(|name| (name, name)).collect()
+                let listed = highlights.arrange_whole_document(schema)?;
+                names.chain(listed).map(|name| (name, name)).collect()
             }
         };
         let mut outputs: Vec<(Vec<u8>, ValueOrigin)> = Vec::new();
@@ -101,6 +112,11 @@ impl ParsedSearch {
             memory.spend(PARSING_COST)?;
             let is_new = outputs.iter().all(|(known, _)| known != alias);
             outputs.extend(origin(name).filter(|_| is_new).map(|origin| (alias.to_vec(), origin)));
+        }
+        if listing.shows_content && !highlights.is_empty() {
+            let roles = field_roles(schema, &outputs, common.json_reply_format());
+            listing.highlighter =
+                Some(Box::new(Highlighter::new(highlights, Arc::clone(schema), roles)));
         }
         Ok(ParsedSearch {
             shows_all_fields: listing.shows_content && returned.is_none(),
@@ -116,6 +132,43 @@ impl ParsedSearch {
             outputs,
         })
     }
+}
+
+/// Determines in which result fields words can be marked, and which must not be rewritten.
+fn field_roles(
+    schema: &Schema,
+    outputs: &[(Vec<u8>, ValueOrigin)],
+    json_form: JsonReplyFormat,
+) -> BTreeMap<Vec<u8>, FieldRole> {
+    let texts = schema.fields.iter().filter(|it| it.is_text() && !it.has_flag(Flag::NoIndex));
+    let mut roles = BTreeMap::new();
+    // As in Redis, words are marked only in a text that is returned under its schema name.
+    for field in texts {
+        let is_returned = match outputs.iter().find(|(name, _)| *name == field.name) {
+            Some((_, ValueOrigin::Stored(selector))) => selector.text == field.selector.text,
+            Some(_) => false,
+            None => field.name == field.selector.text,
+        };
+        if is_returned {
+            let role = FieldRole::Text { uses_stemming: field.uses_stemming() };
+            roles.insert(field.name.clone(), role);
+        }
+    }
+    for (name, origin) in outputs {
+        let is_unchanged = match origin {
+            ValueOrigin::Stored(selector) => schema.fields.iter().any(|it| {
+                Arc::ptr_eq(&it.selector, selector) && matches!(it.kind, FieldKind::Numeric)
+            }),
+            _ => true,
+        };
+        if is_unchanged {
+            roles.insert(name.clone(), FieldRole::Unchanged);
+        }
+    }
+    if schema.source == DocumentType::Json && json_form == JsonReplyFormat::All {
+        roles.insert(b"$".to_vec(), FieldRole::Unchanged);
+    }
+    roles
 }
 
 /// Parses `ASC` or `DESC` if one follows.

@@ -433,6 +433,8 @@ impl<'r> Run<'r> {
         let payload = schema.payload_field.as_ref().zip(opened.as_ref());
         let payload =
             payload.and_then(|(field, opened)| opened.read_value(field, JsonReplyFormat::First));
+        let highlighter = self.request.highlighter();
+        let language = highlighter.and(opened.as_ref()).map(|opened| opened.language(schema));
         if let Some(opened) = opened.filter(|_| *shows_all_fields) {
             let is_new = |name: &[u8]| outputs.iter().all(|(known, _)| known != name);
             for (name, text) in all_fields(opened.content, self.request.json_form) {
@@ -441,6 +443,11 @@ impl<'r> Run<'r> {
                     fields.push((name, Value::Text(text)));
                 }
             }
+        }
+        if let Some((highlighter, language)) = highlighter.zip(language) {
+            let mut words = Vec::new();
+            self.scores.collect_matched_words(&self.matches, document, &mut words)?;
+            highlighter.rewrite_fields(&mut fields, &words, language, self.reader.host)?;
         }
         let key = self.reader.index.document_key(document)?.to_vec();
         Ok(Some(Row { key, rank, payload: payload.unwrap_or_default(), fields }))

@@ -1,6 +1,7 @@
 //! Computes relevance scores, which measure how well a document matches the words of a query.
 
 use aryavarth_postings::Column;
+use aryavarth_query::highlight::MatchedWord;
 use aryavarth_query::request::Scorer;
 use roaring::RoaringBitmap;
 
@@ -57,6 +58,36 @@ impl<'r> DocumentScorer<'r> {
             };
         }
         Ok(scores)
+    }
+
+    /// Collects the words of the query that contribute to the score of `document`. This excludes
+    /// negated words, and the words of alternatives that the document does not match.
+    pub fn collect_matched_words<'q>(
+        &self,
+        matches: &Matches<'q>,
+        document: u32,
+        found: &mut Vec<MatchedWord<'q>>,
+    ) -> Result<()> {
+        self.reader.host.spend(1)?;
+        if !matches.documents.contains(document) {
+            return Ok(());
+        }
+        match &matches.scoring {
+            Scoring::Nothing | Scoring::Constant => {}
+            Scoring::Words(words) => {
+                let rarity = self.rarity(words.documents as f64);
+                found.push(MatchedWord { pattern: words.pattern, rarity });
+            }
+            Scoring::And(parts) | Scoring::Or(parts) => {
+                for part in parts {
+                    self.collect_matched_words(part, document, found)?;
+                }
+            }
+            Scoring::Optional(part) | Scoring::Weighted(_, part) => {
+                self.collect_matched_words(part, document, found)?
+            }
+        }
+        Ok(())
     }
 
     fn sums(
@@ -128,8 +159,13 @@ impl<'r> DocumentScorer<'r> {
                 ((self.count - documents + 0.5) / (documents + 0.5)).ln_1p()
             }
             Scorer::DisMax => 1.0,
-            _ => (1.0 + self.count / documents).log2().floor(),
+            _ => self.rarity(documents),
         }
+    }
+
+    /// Returns the inverse document frequency as the `TFIDF` scorer defines it.
+    fn rarity(&self, documents: f64) -> f64 {
+        (1.0 + self.count / documents).log2().floor()
     }
 
     /// Returns the term frequency component of the score, which BM25 saturates and normalizes.

@@ -30,6 +30,7 @@ pub(super) enum Scoring<'r> {
 
 /// The index terms that one word of the query expands to.
 pub(super) struct ExpandedWord<'r> {
+    pub pattern: &'r Pattern,
     /// The postings of the terms in each layer, together with the weight of each term's field.
     pub terms: Vec<Vec<(Postings<'r>, f64)>>,
     /// The number of documents in the whole index that contain at least one of the terms.
@@ -52,7 +53,7 @@ impl<'r> Reader<'r> {
     }
 
     /// Returns the documents in `candidates` that match `node`.
-    pub fn find_matches(self, node: &Node, candidates: &RoaringBitmap) -> Result<Matches<'r>> {
+    pub fn find_matches(self, node: &'r Node, candidates: &RoaringBitmap) -> Result<Matches<'r>> {
         let constant = |documents| Matches { documents, scoring: Scoring::Constant };
         let matches = match node {
             Node::All => constant(candidates.clone()),
@@ -107,7 +108,7 @@ impl<'r> Reader<'r> {
 
     fn intersection(
         self,
-        nodes: &[Node],
+        nodes: &'r [Node],
         proximity: ProximityConstraint,
         among: &RoaringBitmap,
     ) -> Result<Matches<'r>> {
@@ -137,7 +138,7 @@ impl<'r> Reader<'r> {
     fn term(
         self,
         fields: &[FieldNumber],
-        pattern: &Pattern,
+        pattern: &'r Pattern,
         among: &RoaringBitmap,
     ) -> Result<Matches<'r>> {
         let is_text = fields.iter().any(|field| self.index.schema().fields[*field].is_text());
@@ -151,6 +152,7 @@ impl<'r> Reader<'r> {
         let documents = found.into_iter().fold(RoaringBitmap::new(), |all, it| all | it.finish());
         let scoring = match is_text {
             true => Scoring::Words(ExpandedWord {
+                pattern,
                 terms,
                 documents: documents.intersection_len(self.index.indexed_documents()),
             }),

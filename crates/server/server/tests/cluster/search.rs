@@ -141,6 +141,8 @@ fn shards_answer_as_a_single_server() {
         assert!(wanted.starts_with("[4 book:"), "{wanted}");
         assert_eq!(reply_text(&node.query(&words).unwrap()), wanted);
     }
+    let excerpts = "FT.SEARCH books fox RETURN 1 title SUMMARIZE HIGHLIGHT LIMIT 0 90";
+    assert_eq!(answer(&cluster, 0, excerpts).matches("title <b>fox</b>...").count(), 45);
     assert!(answer(&cluster, 2, "FT.INFO books").contains(" num_docs 90 "));
     for steps in [
         "SORTBY 1 @page MAX 99",

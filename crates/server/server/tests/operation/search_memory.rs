@@ -269,6 +269,20 @@ fn a_request_that_multiplies_a_path_or_a_value_is_bounded() {
     assert!(peak(&server) < before + MOST, "{} after {before}", peak(&server));
 }
 
+#[test]
+fn repeated_tags_and_separators_must_fit_in_memory() {
+    let server = start();
+    let before = peak(&server);
+    let client = &mut server.client();
+    run(client, "FT.CREATE i SCHEMA t TEXT");
+    run(client, &format!("HSET d t {}", "red,1,2,3,4,5,6,7,8,".repeat(1000)));
+    for option in ["HIGHLIGHT TAGS x", "SUMMARIZE FRAGS 1000 SEPARATOR"] {
+        expect(client, &format!("FT.SEARCH i red {option} {}", "x".repeat(500_000)), NO_MEMORY);
+        run(client, &format!("FT.SEARCH i red {option} x"));
+    }
+    assert!(peak(&server) < before + MOST, "{} after {before}", peak(&server));
+}
+
 /// Reads an aggregation to its end with a cursor, and returns the number of rows.
 fn count_cursor_rows(client: &mut Connection, index: &str, steps: &str) -> usize {
     let mut line = format!("FT.AGGREGATE {index} * {steps} WITHCURSOR COUNT 5");

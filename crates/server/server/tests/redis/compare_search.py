@@ -50,8 +50,9 @@ def comparable(content):
     if isinstance(content, list):
         return sorted(map(comparable, content), key=repr)
     if content and content.startswith(('{"', '[{"')):
-        # JSON.DEL of Redis moves the last member into the gap.
-        return json.dumps(json.loads(content), sort_keys=True)
+        # JSON.DEL of Redis moves the last member into the gap. SUMMARIZE may truncate a document.
+        with contextlib.suppress(json.JSONDecodeError):
+            return json.dumps(json.loads(content), sort_keys=True)
     # The C library shows the sign of a NaN, which depends on the processor.
     return content and content.replace("-nan", "nan")
 
@@ -167,6 +168,24 @@ def cursor_cases(servers):
         yield Case(definition, request, *(answer(server, request, writes) for server in servers))
 
 
+def excerpt_cases(servers, seed):
+    """Yields searches with HIGHLIGHT and SUMMARIZE. Each index is new, because Redis counts deleted documents in a word's rarity."""
+    generator = Generator(seed)
+    is_hash = generator.source == "HASH"
+    fields = "title TEXT body TEXT" if is_hash else "$.title AS title TEXT $.body AS body TEXT"
+    definition = f"FT.CREATE i ON {generator.source} SCHEMA {fields}".split()
+    setup = [["HELLO", generator.protocol], ["FLUSHALL"], definition]
+    for number in range(4):
+        # Every document has the words that are searched together, so that they are equally rare.
+        document = {"title": generator.prose(), "body": f"{generator.prose()} red green {generator.prose()}"}
+        setup.append(["HSET", number, *sum(document.items(), ())] if is_hash else ["JSON.SET", number, "$", json.dumps(document)])
+    for server, words in itertools.product(servers, setup):
+        ask(server, words)
+    for _ in range(ROUNDS):
+        request = generator.excerpt_search()
+        yield Case(definition, request, *(answer(server, request) for server in servers))
+
+
 def report(seed, case):
     print(f"\n--- --first {seed} --seeds 1")
     for words in (case.definition, words_of(case.request)):
@@ -196,7 +215,7 @@ def main():
             # On a busy machine, Redis would return a part of the results.
             ask(servers[-1], ["FT.CONFIG", "SET", "TIMEOUT", 0])
         for seed in range(options.first, options.first + options.seeds):
-            for case in itertools.chain(cursor_cases(servers) if seed == options.first else [], cases(servers, seed)):
+            for case in itertools.chain(cursor_cases(servers) if seed == options.first else [], cases(servers, seed), excerpt_cases(servers, seed)):
                 outcome = (reason(case) or "UNKNOWN") if differs(case) else "both refuse" if case.ours.error else "equal"
                 outcomes[case.request.command][outcome] += 1
                 if outcome == "UNKNOWN":

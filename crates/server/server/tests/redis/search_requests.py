@@ -170,6 +170,24 @@ class Generator(random.Random):
         options += [["VERBATIM"]] if self.chance(0.9 if "-" in query else 0.05) else []
         return Request("FT.SEARCH", query, options + [option for option in rare if self.chance(0.02)], self.dialect)
 
+    # --- highlights and summaries ---
+
+    def prose(self):
+        """Returns a text in which each query of `excerpt_search` finds only one form of each word."""
+        words = self.choices("Red green running x yy the café snake_case".split(), [1, 1, 1, 6, 6, 6, 6, 6], k=self.choice([1, 4, 30, 120]))
+        return "".join(word + self.choice([" "] * 9 + [", ", "  ", "-", "\t", " . "]) for word in words) + self.choice(["", "end"])
+
+    def excerpt_search(self):
+        def fields():
+            return self.choice([[], counted("FIELDS", self.some(["title", "body"], 2))])
+
+        query = self.choice(["red", "red green", "red|green", "@title:red", "runs", "gre*", "%rad%", '"red green"', "red -blue", "the red", "*"])
+        sizes = [["FRAGS", self.randrange(5)], ["LEN", self.randrange(12)], ["SEPARATOR", " | "]]
+        highlight = ["HIGHLIGHT", *fields(), *self.choice([[], ["TAGS", "[", "]"]])]
+        summarize = ["SUMMARIZE", *fields(), *sum(self.some(sizes, 3), [])]
+        content = self.choice([[], ["RETURN 2 title body".split()], ["RETURN 4 body title AS other".split()], [["NOCONTENT"]]])
+        return Request("FT.SEARCH", [query], content + self.some([highlight, summarize], 2), self.choice([1, 2]))
+
     # --- aggregations: `row` has the names of the properties with numbers, and of those with texts ---
 
     def number(self, row, depth=0):
