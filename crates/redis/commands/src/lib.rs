@@ -33,6 +33,7 @@ mod set;
 mod sorted_set;
 mod stream;
 mod string;
+mod suggestions;
 #[cfg(test)]
 mod tests;
 
@@ -85,6 +86,7 @@ pub const FAMILIES: &[CommandGroup<Handler>] = &[
     family("hyperloglog", "hyperloglog", hyperloglog::COMMANDS),
     family("bf", "bloom", bloom::COMMANDS),
     family("json", "json", json::COMMANDS),
+    family("search", "search", suggestions::COMMANDS),
     family("generic", "keyspace", keyspace::COMMANDS),
     family("generic", "keyspace", expiry::COMMANDS),
     family("generic", "keyspace", rename::COMMANDS),

@@ -21,6 +21,7 @@
 //! | `map` | searching and editing packed collections without decoding them |
 //! | `module` | the trait and storage format for all other types |
 //! | `elements`, `chunks` | large collections with one record per element, and long strings split into chunks |
+//! | `suggestions` | suggestion dictionaries, which are stored as sorted sets |
 //! | `catalog` | the storage format of function libraries and index definitions |
 //! | `dump` | incremental reading of all keys in a snapshot of the store |
 //! | `footprint` | the size that a value counts towards `maxmemory` |
@@ -63,6 +64,7 @@ pub mod score;
 pub mod set;
 pub mod sorted_set;
 pub mod stream;
+pub mod suggestions;
 pub mod table;
 pub mod time_to_live;
 pub mod types;

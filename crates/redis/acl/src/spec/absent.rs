@@ -33,7 +33,6 @@ const KINDS: &[(&str, &str)] = &[
         "ts.add ts.alter ts.create ts.createrule ts.decrby ts.del ts.deleterule ts.get ts.incrby \
          ts.info ts.madd ts.mget ts.mrange ts.mrevrange ts.queryindex ts.range ts.revrange",
     ),
-    ("suggestions", "ft.sugadd ft.sugdel ft.sugget ft.suglen"),
     ("synonyms", "ft.synadd ft.syndump ft.synupdate"),
     ("spell checks", "ft.dictadd ft.dictdel ft.dictdump ft.spellcheck"),
     ("plans of searches", "ft.explain ft.explaincli ft.profile"),

@@ -192,6 +192,12 @@ impl CommandSpec {
         self.properties.contains(property)
     }
 
+    /// Returns whether the command reads or changes search indexes or their definitions.
+    pub fn uses_search_indexes(&self) -> bool {
+        self.categories.contains(Categories::SEARCH)
+            && !self.has_property(CommandProperties::USES_NO_SEARCH_INDEX)
+    }
+
     /// Returns whether this is a subcommand, such as `config|get`.
     pub const fn is_subcommand(&self) -> bool {
         self.name.len() < self.full_name.len()

@@ -65,6 +65,8 @@ impl CommandProperties {
     /// whole value. The names of those commands must contain a dot, because that is how the server
     /// recognizes them in a replication stream.
     pub const REPLICATES_AS_MODULE: CommandProperties = CommandProperties(1 << 19);
+    /// The command is in the `@search` category, but operates on an ordinary key.
+    pub const USES_NO_SEARCH_INDEX: CommandProperties = CommandProperties(1 << 20);
 
     /// Returns the union of both sets.
     #[must_use]

@@ -246,3 +246,29 @@ fn a_long_packed_value_is_not_decoded_without_memory() {
         assert_eq!(client.run(&["ZMSCORE", "z", "a"]), "*1\r\n$1\r\n1\r\n");
     });
 }
+
+#[test]
+fn suggestions_are_found_without_reading_the_dictionary() {
+    with_client(|client, _| {
+        let payload = "0123456789".repeat(7000);
+        client.run(&["FT.SUGADD", "words", "Zebra", "1", "PAYLOAD", &payload]);
+        for number in 0..500 {
+            client.run(&["FT.SUGADD", "words", &format!("word{number}"), "1"]);
+            commit(client);
+        }
+        check_reads(
+            client,
+            &[
+                ("FT.SUGLEN words", ":501"),
+                ("FT.SUGADD words word123 5 INCR", ":501"),
+                ("FT.SUGGET words word12 MAX 3", "word12 word123 word120"),
+                ("FT.SUGDEL words word123", ":1"),
+                ("FT.SUGGET words word123", ""),
+                ("FT.SUGGET words ebr FUZZY", "Zebra"),
+                ("FT.SUGGET words z WITHPAYLOADS", &format!("Zebra {payload}")),
+            ],
+        );
+        client.run(&["FT.SUGADD", "words", "Zebra", "1", "PAYLOAD", "short"]);
+        check_reads(client, &[("FT.SUGGET words z WITHPAYLOADS", "Zebra short")]);
+    });
+}

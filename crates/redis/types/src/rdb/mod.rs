@@ -38,6 +38,7 @@ mod read;
 mod stream;
 mod stream_fragments;
 mod string;
+mod suggestions;
 mod write;
 mod ziplist;
 

@@ -4,7 +4,7 @@ use super::object::{HashField, Object};
 use super::stream::{self, StreamLayout};
 use super::string::Reader;
 use super::ziplist;
-use super::{listpack, module};
+use super::{listpack, module, suggestions};
 use crate::integer;
 use crate::listpack::ListpackItem;
 
@@ -123,10 +123,18 @@ pub(super) fn read_object(rdb_type: u8, reader: &mut Reader<'_>) -> Option<Objec
             reader.read_u64()?;
             expiring_hash(reader)?
         }
-        kind::MODULE => Object::Module(module::read(reader.read_length()?, reader)?),
+        kind::MODULE => read_module_object(reader.read_length()?, reader)?,
         kind::VALKEY_EXPIRING_HASH => hash_of_valkey(reader)?,
         other => Object::Stream(stream::read(reader, StreamLayout::from_rdb_type(other)?)?),
     })
+}
+
+/// Decodes the value that follows the module type ID `id`.
+pub(super) fn read_module_object(id: u64, reader: &mut Reader<'_>) -> Option<Object> {
+    match id {
+        suggestions::TYPE_ID => suggestions::read(reader),
+        _ => module::read(id, reader).map(Object::Module),
+    }
 }
 
 /// Interprets a stored deadline in milliseconds, where 0 means no expiration.

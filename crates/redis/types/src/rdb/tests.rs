@@ -176,3 +176,33 @@ proptest! {
         let _ = decode(&sealed(&string, 11), LONGEST);
     }
 }
+
+#[test]
+fn a_suggestion_dictionary_is_read_whole_or_in_pieces() {
+    const COUNT: u8 = 60;
+    let mut file = b"REDIS0011\x07\x01k\x81\xb6\xb8\x9e\xb7*^\xd0\x01\x02".to_vec();
+    file.push(COUNT);
+    let mut expected = vec![(b"\0suggestions-v1\0".to_vec(), 0.0)];
+    for byte in 1..=COUNT {
+        file.extend([5, 3, b'A', byte, 0, 4]);
+        file.extend(2.0_f64.to_le_bytes());
+        file.extend([5, 2, b'p', 0]);
+        expected.push((vec![b'a', byte, 0, b'A', byte, 0, 64, 0, 0, 0], 0.0));
+        expected.push((vec![255, b'A', byte, 0, 0, 0, 0, 0, b'p'], 0.0));
+    }
+    // The value and the file end, and the checksum is disabled.
+    file.extend([0, 255, 0, 0, 0, 0, 0, 0, 0, 0]);
+    let open = |longest| RdbReader::open(file.as_slice(), longest).unwrap();
+    let chunked = open(512).with_chunked_reading(|| Ok(std::io::Cursor::new(Vec::<u8>::new())));
+    for (mut reader, is_chunked) in [(open(LONGEST), false), (chunked, true)] {
+        let mut pieces = Vec::new();
+        while let Some(RdbItem::Entry(entry) | RdbItem::More(entry)) = reader.read_item().unwrap() {
+            match entry.value {
+                RdbValue::Object(Object::SortedSet(members)) => pieces.push(members),
+                other => panic!("{other:?}"),
+            }
+        }
+        assert_eq!(pieces.len() > 1, is_chunked);
+        assert_eq!(pieces.concat(), expected);
+    }
+}

@@ -47,7 +47,7 @@ enum Dependency {
 }
 
 fn dependency(session: &Session, spec: &RegisteredCommand) -> Dependency {
-    let uses_catalog = spec.categories.intersects(Categories::SEARCH)
+    let uses_catalog = spec.uses_search_indexes()
         // `SCRIPT KILL` must be able to stop a script that is holding up the replacement.
         || spec.categories.intersects(Categories::SCRIPTING) && !spec.flags.contains(Flags::ALLOW_BUSY);
     if session.request_origin().is_trusted() || spec.flags.contains(Flags::ADMIN) {

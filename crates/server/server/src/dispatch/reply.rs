@@ -2,7 +2,7 @@
 //! the log, and starts any deferred work.
 
 use aryavarth_acl::spec::SpecialCommand;
-use aryavarth_acl::spec::flags::{Categories, Flags};
+use aryavarth_acl::spec::flags::Flags;
 use aryavarth_connections::net::OutputBuffer;
 use aryavarth_connections::session::Session;
 use aryavarth_connections::stats::{CommandOutcome, TimedRequestKind};
@@ -28,7 +28,7 @@ fn class_of(spec: &RegisteredCommand) -> JobClass {
         JobClass::Administration
     } else if spec.is_script() {
         JobClass::Script
-    } else if spec.categories.contains(Categories::SEARCH) {
+    } else if spec.uses_search_indexes() {
         JobClass::Search
     } else {
         JobClass::Long

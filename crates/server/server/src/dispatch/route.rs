@@ -383,7 +383,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
     /// Returns whether the command is a search that the leader should answer because this follower
     /// is still building the index.
     fn awaits_index(&self) -> bool {
-        self.spec.categories.contains(Categories::SEARCH)
+        self.spec.uses_search_indexes()
             && self.router().is_some()
             && self.session.can_be_handed_over()
             && self.args.get(1).is_some_and(|name| status::is_index_building(self.server, name))

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use aryavarth_acl::spec::flags::{Categories, Flags};
+use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{CommandSpec, SpecialCommand};
 use aryavarth_keyspace::error::{
     CommandError, CommandResult, NO_MEMORY, RestartReason, WRITE_REPLY_TOO_LONG, WRONG_LENGTH,
@@ -244,7 +244,7 @@ impl ServerContext<'_, '_> {
     #[cold]
     fn run_reading_part(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
         let is_charged = self.spec.flags.contains(Flags::READONLY)
-            && (!self.turn.runs_script || self.spec.categories.contains(Categories::SEARCH))
+            && (!self.turn.runs_script || self.spec.uses_search_indexes())
             && self.data_context().work_budget().is_cancellable();
         if !is_charged {
             return self.run(args, reply);

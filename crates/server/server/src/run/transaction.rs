@@ -258,7 +258,7 @@ fn waits_for_nodes(replicated: Option<&ReplicatedServerState>, transaction: &Tra
 
 /// Returns whether a transaction may wait for a search index or for an index definition to commit.
 fn uses_indexes(transaction: &Transaction) -> bool {
-    transaction.commands().any(|(spec, _)| spec.categories.contains(Categories::SEARCH))
+    transaction.commands().any(|(spec, _)| spec.uses_search_indexes())
 }
 
 /// Runs all commands of a transaction atomically.

@@ -8,6 +8,8 @@ long as they differ. Unless search_differences.py has a reason for what remains,
 
 Not compared: scores, the order without SORTBY, the order of fields and in lists, the texts of errors, and the number
 before the rows of an aggregation, which Redis does not define.
+
+Each seed also changes and queries a suggestion dictionary. There, everything but the order of equal scores is compared.
 """
 
 import argparse
@@ -15,6 +17,7 @@ import collections
 import contextlib
 import itertools
 import json
+import random
 import signal
 import sys
 import tempfile
@@ -186,6 +189,41 @@ def excerpt_cases(servers, seed):
         yield Case(definition, request, *(answer(server, request) for server in servers))
 
 
+def suggestion_requests(seed):
+    draw = random.Random(seed)
+
+    def text(longest):
+        return "".join(draw.choices("aaabbcAB éÉß", k=draw.randint(0, longest))).encode()
+
+    for _ in range(2 * ROUNDS):
+        added = text(6)
+        options = draw.choice([[], ["INCR"]])
+        # Redis may revive the payload of a deleted suggestion, so those that can be deleted always get a new one.
+        if len(added.decode()) <= 2 or draw.random() < 0.5:
+            options += ["PAYLOAD", b"p" + text(3) * draw.choice([1, 2000])]
+        yield ["FT.SUGADD", "words", added, draw.choice(["0", "0.1", "1", "2", "37.5"]), *options]
+        yield draw.choice([["FT.SUGDEL", "words", text(2)], ["FT.SUGLEN", "words"]])
+        # A lower MAX would choose any of the suggestions with equal scores.
+        yield ["FT.SUGGET", "words", text(4), "WITHSCORES", "WITHPAYLOADS", "MAX", 1000, *draw.choice([[], ["FUZZY"]])]
+
+
+def suggestion_answer(server, words):
+    reply = ask(server, words)
+    if not isinstance(reply, list):
+        return reply
+    scores = list(map(float, reply[1::3]))
+    return scores, sorted(zip(reply[::3], scores, reply[2::3]))
+
+
+def compare_suggestions(servers, seed, outcomes):
+    for words in suggestion_requests(seed):
+        ours, theirs = (suggestion_answer(server, words) for server in servers)
+        outcomes[words[0]]["equal" if ours == theirs else "UNKNOWN"] += 1
+        if ours != theirs:
+            print(f"\n--- --first {seed} --seeds 1\n    {words!s:.500}")
+            print(f"    aryavarth: {ours!s:.500}\n    redis:     {theirs!s:.500}", flush=True)
+
+
 def report(seed, case):
     print(f"\n--- --first {seed} --seeds 1")
     for words in (case.definition, words_of(case.request)):
@@ -220,6 +258,7 @@ def main():
                 outcomes[case.request.command][outcome] += 1
                 if outcome == "UNKNOWN":
                     report(seed, case)
+            compare_suggestions(servers, seed, outcomes)
     for command, counts in outcomes.items():
         print(f"\n{command}")
         for outcome, count in counts.most_common():

@@ -138,10 +138,18 @@ impl<'k, C: NamedCollection> CollectionMap<'k, C> {
         names: usize,
     ) -> Result<Self, CommandError> {
         let mut opened = Self::open(cx, key);
-        if let Ok(CollectionMap { storage: Storage::Packed(packed), .. }) = &mut opened {
-            packed.prefers_table = names > MAX_LINEAR_SEARCHES;
+        if let Ok(map) = &mut opened {
+            map.expect_names(names);
         }
         opened
+    }
+
+    /// Declares how many elements the command will access by name. Call this before the first one.
+    #[inline]
+    pub fn expect_names(&mut self, names: usize) {
+        if let Storage::Packed(packed) = &mut self.storage {
+            packed.prefers_table = names > MAX_LINEAR_SEARCHES;
+        }
     }
 
     /// Returns the value of `name`, including any unsaved change to it.

@@ -31,7 +31,13 @@ const MAX_COPIED_BYTES: usize = 1 << 20;
 /// remaining member twice.)
 const COPIED_BYTES_PER_REMOVAL: usize = 4 * remainder::TOMBSTONE_BYTES;
 
-impl MapView<'_, '_, '_, SortedSet> {
+impl<'v> MapView<'v, '_, '_, SortedSet> {
+    /// Returns all members in order, or `None` if the set is stored in blocks.
+    pub fn packed_members(&self) -> Option<Vec<&'v [u8]>> {
+        let MapSource::Packed(bytes, _) = self.source else { return None };
+        Some(Entries::from_packed(bytes).map(|(member, _)| member).collect())
+    }
+
     /// Returns the rank and the score of `member`, if it exists.
     pub fn rank(&mut self, member: &[u8]) -> Result<Option<(usize, f64)>, CommandError> {
         match &mut self.source {

@@ -4,6 +4,7 @@
 mod area;
 mod moves;
 mod span;
+mod suggestions;
 
 use std::ops::Range;
 
@@ -15,6 +16,7 @@ use aryavarth_types::sorted_set::{Entries, ScoreChangeCounts, SortedSet, ZaddCon
 pub use self::area::{GeoMatch, GeoSet};
 pub use self::moves::MembersToMove;
 pub use self::span::{Direction, MemberRange, MemberSlice};
+pub use self::suggestions::{Completion, SuggestionUpdate};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::handles::changes;

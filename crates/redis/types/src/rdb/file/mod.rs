@@ -43,6 +43,7 @@ use self::string_pieces::RemainingString;
 use super::object::Object;
 use super::read::{self, RdbDialect};
 use super::string::Reader;
+use super::suggestions;
 use crate::catalog::IndexEntry;
 use crate::validity::{self, ValueValidationError};
 
@@ -433,6 +434,9 @@ impl<R: BufRead> RdbReader<R> {
         if number == read::kind::MODULE {
             let key = self.string()?;
             let id = self.input.read_length()?;
+            if self.create_spool.is_some() && id == suggestions::TYPE_ID {
+                return self.read_first_suggestion_chunk((key, expires_at));
+            }
             if self.create_spool.is_some()
                 && let Some(module_type) = super::module::find_module_type(id)
                 && let Some(loader) = module_type.functions().loader
@@ -459,12 +463,12 @@ impl<R: BufRead> RdbReader<R> {
 
     fn module_value(&mut self, id: u64) -> Result<RdbValue, RdbError> {
         let name = super::module::module_type_name(id);
-        if super::module::find_module_type(id).is_none() {
+        if super::module::find_module_type(id).is_none() && id != suggestions::TYPE_ID {
             return module::skip_module_value(&mut self.input).map(|_| RdbValue::Unsupported(name));
         }
         self.input.start_capture(self.longest);
         module::skip_module_value(&mut self.input)?;
-        Ok(match self.kept_value(|reader| super::module::read(id, reader).map(Object::Module)) {
+        Ok(match self.kept_value(|reader| read::read_module_object(id, reader)) {
             RdbValue::Malformed => RdbValue::in_other_encoding(id),
             value => value,
         })

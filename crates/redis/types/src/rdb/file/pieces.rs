@@ -1,4 +1,4 @@
-//! Reads a list, set, sorted set or hash of any size, in pieces of bounded size.
+//! Reads a list, set, sorted set, hash or suggestion dictionary in pieces of bounded size.
 //!
 //! ```text
 //!  [first deadline] │ count │ element … │ element … │ element …
@@ -10,12 +10,12 @@
 
 use std::io::BufRead;
 
-use super::extent::{LayoutPart, skip_parts};
+use super::extent::{LayoutPart, N, skip_parts};
 use super::input::RdbInput;
 use super::{RdbEntry, RdbError, RdbReader, RdbValue};
-use crate::rdb::read;
 use crate::rdb::stream::StreamLayout;
 use crate::rdb::string::LENGTH_64;
+use crate::rdb::{module, read, suggestions};
 use crate::validity::ValueValidationError;
 
 /// When a value is read in pieces, the byte limit for a piece is at most `1 / PIECE_LENGTH_DIVISOR`
@@ -36,11 +36,22 @@ pub(super) struct ChunkLimits {
     pub elements: u64,
 }
 
+/// The text, weight and payload of a suggestion, each preceded by its module field type.
+const SUGGESTION: &[LayoutPart] =
+    &[N, LayoutPart::Text, N, LayoutPart::Bytes(8), N, LayoutPart::Text];
+
+/// How the next piece of a collection is decoded.
+#[derive(Clone, Copy)]
+enum PieceEncoding {
+    RdbType(u8),
+    Suggestions { is_first: bool },
+}
+
 /// The part of a collection that is not read yet.
 pub(super) struct RemainingCollection {
     key: Vec<u8>,
     expires_at: Option<u64>,
-    kind: u8,
+    encoding: PieceEncoding,
     /// The bytes that precede the element count in the file, which are prepended to every piece for
     /// parsing.
     header: Vec<u8>,
@@ -57,10 +68,7 @@ impl<R: BufRead> RdbReader<R> {
         parts: &'static [LayoutPart],
     ) -> Result<RdbEntry, RdbError> {
         let has_pieces = self.create_spool.is_some();
-        let size = ChunkLimits {
-            bytes: self.chunking_threshold_bytes(),
-            elements: self.memory / ELEMENT_MEMORY,
-        };
+        let size = self.first_chunk_limits();
         if let Some(layout) = StreamLayout::from_rdb_type(kind).filter(|_| has_pieces) {
             return self.read_first_stream_chunk(
                 (key, expires_at),
@@ -87,12 +95,36 @@ impl<R: BufRead> RdbReader<R> {
         let rest = RemainingCollection {
             key,
             expires_at,
-            kind,
+            encoding: PieceEncoding::RdbType(kind),
             header,
             element,
             count: self.input.read_length()?,
         };
         self.piece(rest, size)
+    }
+
+    /// Reads the first piece of the suggestion dictionary that follows its module type ID.
+    pub(super) fn read_first_suggestion_chunk(
+        &mut self,
+        (key, expires_at): (Vec<u8>, Option<u64>),
+    ) -> Result<RdbEntry, RdbError> {
+        self.expect_module_field(module::UNSIGNED)?;
+        let rest = RemainingCollection {
+            key,
+            expires_at,
+            encoding: PieceEncoding::Suggestions { is_first: true },
+            header: Vec::new(),
+            element: SUGGESTION,
+            count: self.input.read_length()?,
+        };
+        // The members repeat each text up to three times, so they are larger than the input.
+        let ChunkLimits { bytes, elements } = self.first_chunk_limits();
+        self.piece(rest, ChunkLimits { bytes: bytes / 3, elements: elements / 3 })
+    }
+
+    fn expect_module_field(&mut self, kind: u64) -> Result<(), RdbError> {
+        let offset = self.input.offset();
+        if self.input.read_length()? == kind { Ok(()) } else { Err(RdbError::Corrupt { offset }) }
     }
 
     pub(super) fn read_next_collection_chunk(
@@ -107,6 +139,13 @@ impl<R: BufRead> RdbReader<R> {
         (self.longest as u64 / PIECE_LENGTH_DIVISOR).min(self.memory / PIECE_MEMORY_DIVISOR)
     }
 
+    fn first_chunk_limits(&self) -> ChunkLimits {
+        ChunkLimits {
+            bytes: self.chunking_threshold_bytes(),
+            elements: self.memory / ELEMENT_MEMORY,
+        }
+    }
+
     pub(super) fn next_chunk_limits(&self) -> ChunkLimits {
         ChunkLimits { bytes: LATER.bytes.min(self.longest as u64 / PIECE_LENGTH_DIVISOR), ..LATER }
     }
@@ -119,7 +158,12 @@ impl<R: BufRead> RdbReader<R> {
         self.input.start_capture(self.longest);
         let count = consume_chunk(&mut self.input, rest.element, &mut rest.count, size)?;
         self.input.prepend_to_capture(&[&rest.header[..], &encode_count(count)].concat());
-        let value = self.kept_value(|reader| read::read_object(rest.kind, reader));
+        let value = self.kept_value(|reader| match &mut rest.encoding {
+            PieceEncoding::RdbType(kind) => read::read_object(*kind, reader),
+            PieceEncoding::Suggestions { is_first } => {
+                suggestions::read_piece(reader.read_length()?, std::mem::take(is_first), reader)
+            }
+        });
         if rest.count > 0 && matches!(value, RdbValue::Object(_)) {
             // Withhold the deadline until the last piece. Otherwise the key could expire midway and
             // be recreated by the next piece.
@@ -134,6 +178,9 @@ impl<R: BufRead> RdbReader<R> {
         let value = if is_empty_start { RdbValue::Malformed } else { value };
         // After an invalid piece, skip the rest of the value.
         (0..rest.count).try_for_each(|_| skip_parts(rest.element, &mut self.input))?;
+        if matches!(rest.encoding, PieceEncoding::Suggestions { .. }) {
+            self.expect_module_field(module::END)?;
+        }
         Ok(RdbEntry { key: rest.key, value, expires_at: rest.expires_at })
     }
 }

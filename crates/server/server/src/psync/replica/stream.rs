@@ -208,6 +208,14 @@ fn selected_by(server: &Server, unit: &[u8]) -> Option<u64> {
     selected.map(|database| database.0.into())
 }
 
+/// Returns whether a command belongs to the search module and is not one of the data type commands,
+/// such as `FT.SUGADD`, whose keys exist on only one master.
+fn is_index_command(name: &[u8]) -> bool {
+    let mut data_commands = aryavarth_commands::FAMILIES.iter().flat_map(|family| family.commands);
+    name.starts_with(b"FT.")
+        && !data_commands.any(|it| name.eq_ignore_ascii_case(it.name.as_bytes()))
+}
+
 /// Filters the commands in `batch[start..]`, which come from one of several masters, and returns
 /// how many remain.
 ///
@@ -229,7 +237,7 @@ fn filter_of_cluster(
             // master's deletion of the key could arrive after the new master's `RESTORE-ASKING`.
             outdated = Some("slots of its cluster are moving");
         } else if master == 0
-            || !(words.matches_keyword(0, "FUNCTION") || words[0].starts_with(b"FT."))
+            || !(words.matches_keyword(0, "FUNCTION") || is_index_command(&words[0]))
         {
             kept.extend_from_slice(packed);
             count += 1;
@@ -237,4 +245,19 @@ fn filter_of_cluster(
     });
     batch.splice(start.., kept);
     outdated.map_or(Ok(count), |why| Err(ReplicationFailure::Outdated(why)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn suggestions_of_every_master_are_kept() {
+        let mut batch = Vec::new();
+        cmd("FT.SUGADD").arg("key").arg("text").arg("1").encode_into(&mut batch);
+        let expected = batch.clone();
+        cmd("FT._DROPINDEXIFX").arg("index").encode_into(&mut batch);
+        assert!(matches!(filter_of_cluster(&mut batch, 0, 1), Ok(1)));
+        assert_eq!(batch, expected);
+    }
 }

@@ -2,7 +2,6 @@
 
 use aryavarth::SpaceClaim;
 use aryavarth_acl::LogContext;
-use aryavarth_acl::spec::flags::Categories;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{CommandSpec, SpecialCommand};
 use aryavarth_base::containment::without_panic_containment;
@@ -277,7 +276,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
     /// Returns whether a command could conflict with a lock, for example by writing a locked key.
     fn meets_lock(&mut self, spec: &CommandSpec, args: Args<'_>) -> bool {
         // A search may wait for its index's lock, so it must not run on a worker.
-        if self.cx.turn.unit.is_on_worker() && spec.categories.contains(Categories::SEARCH) {
+        if self.cx.turn.unit.is_on_worker() && spec.uses_search_indexes() {
             return true;
         }
         let locks = self.cx.lock_write_queue().locks();

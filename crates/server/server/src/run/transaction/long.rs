@@ -15,7 +15,7 @@
 
 use std::sync::{Arc, Weak};
 
-use aryavarth_acl::spec::flags::{Categories, Flags};
+use aryavarth_acl::spec::flags::Flags;
 use aryavarth_connections::session::detached::DetachedSession;
 use aryavarth_connections::session::loan::SharedSessionHandle;
 use aryavarth_connections::session::watched_keys::WatchedKeys;
@@ -74,7 +74,7 @@ pub(super) fn can_be_offloaded(transaction: &Transaction) -> bool {
 /// call, read the latest state.
 fn reads_one_snapshot(transaction: &Transaction) -> bool {
     transaction.commands().all(|(spec, _)| {
-        let uses_snapshot = match spec.categories.contains(Categories::SEARCH) {
+        let uses_snapshot = match spec.uses_search_indexes() {
             true => transaction.commands().len() == 1,
             false => !spec.is_about_all_keys && !spec.is_script(),
         };
@@ -108,9 +108,10 @@ impl OffloadedRequest for LongTransaction {
         let uses_any_key = self.transaction.commands().any(|(spec, _)| {
             spec.is_script() || spec.may_use_undeclared_keys() || spec.is_about_all_keys
         });
-        let edits_catalog = self.transaction.commands().any(|(spec, _)| {
-            spec.categories.contains(Categories::SEARCH) && spec.flags.contains(Flags::WRITE)
-        });
+        let edits_catalog = self
+            .transaction
+            .commands()
+            .any(|(spec, _)| spec.uses_search_indexes() && spec.flags.contains(Flags::WRITE));
         let scope = if uses_any_key { LockScope::Shard } else { LockScope::Keys };
         // A sharded cluster has no shard to take a snapshot of unless the transaction names a key.
         let needs_no_lock = self.watched.0.is_empty()

@@ -2,6 +2,7 @@
 
 use aryavarth_resp::{ErrorReason, Value, cmd};
 use aryavarth_topology::Mode;
+use aryavarth_types::suggestions;
 use aryavarth_types::types::ValueType;
 use indicatif::HumanBytes;
 
@@ -161,7 +162,10 @@ impl KeySearch {
             let mut types = if may_have_other_types { types(link, &keys)? } else { Vec::new() };
             types.resize(keys.len(), NO_TYPE.to_owned());
             for (key, type_name) in keys.iter().zip(types) {
-                if type_name != NO_TYPE && ValueType::from_name(type_name.as_bytes()).is_none() {
+                if type_name != NO_TYPE
+                    && type_name != suggestions::REDIS_TYPE_NAME
+                    && ValueType::from_name(type_name.as_bytes()).is_none()
+                {
                     self.refuse(
                         database,
                         key,
