@@ -49,6 +49,7 @@ fn entries_of(items: Vec<RdbItem>) -> BTreeMap<(u64, String), RdbEntry> {
             }
             RdbItem::Library(_) => assert_eq!(database, u64::MAX, "libraries are first"),
             RdbItem::Index(index) => panic!("{index:?}"),
+            RdbItem::Dictionary(dictionary) => panic!("{dictionary:?}"),
             RdbItem::Unsupported(data) => panic!("{data}"),
             RdbItem::More(_) => panic!("the reader has no pieces"),
         }

@@ -8,12 +8,12 @@ use std::sync::Arc;
 use aryavarth_base::containment::contain_panic;
 use aryavarth_base::heap::measure_heap_growth;
 use aryavarth_resp::{Args, OwnedRequest};
-use aryavarth_types::catalog::IndexEntry;
+use aryavarth_types::catalog::{IndexEntry, SynonymPair};
 use aryavarth_vectors::VectorIndex;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::schema::{FieldKind, field_separator_arguments};
-use crate::{Schema, SearchError};
+use crate::{Schema, SearchError, Synonyms};
 
 /// Maximum length of an index name or alias, in bytes.
 const LONGEST_NAME: usize = 1024;
@@ -46,11 +46,32 @@ impl IndexDefinition {
     /// # Errors
     /// Fails if the arguments are not a valid schema, or the name is too long.
     pub fn new(name: &[u8], words: OwnedRequest) -> Result<IndexDefinition, SearchError> {
+        IndexDefinition::build(name, words, Synonyms::default())
+    }
+
+    /// Returns a definition with the same name and aliases, but other arguments and synonyms.
+    ///
+    /// # Errors
+    /// Fails if the arguments are not a valid schema.
+    pub fn revised(
+        &self,
+        words: OwnedRequest,
+        synonyms: Synonyms,
+    ) -> Result<IndexDefinition, SearchError> {
+        let revised = IndexDefinition::build(&self.name, words, synonyms)?;
+        Ok(IndexDefinition { aliases: self.aliases.clone(), ..revised })
+    }
+
+    fn build(
+        name: &[u8],
+        words: OwnedRequest,
+        synonyms: Synonyms,
+    ) -> Result<IndexDefinition, SearchError> {
         IndexDefinition::check_name_length(name)?;
         IndexDefinition::check_definition_size(words.args())?;
         let parse = || {
             let (schema, growth) = measure_heap_growth(|| Schema::parse(words.args()));
-            let schema = Arc::new(schema?);
+            let schema = Arc::new(Schema { synonyms, ..schema? });
             // Create and discard each vector index to check that creating it does not panic. A
             // panic is caught here, but would not be caught later, when every node creates the same
             // index.
@@ -78,7 +99,8 @@ impl IndexDefinition {
     pub fn memory_usage(&self) -> usize {
         let words = self.words.args();
         let names: usize = self.aliases.iter().chain([&self.name]).map(Vec::len).sum();
-        self.schema_bytes + names + words.total_bytes() + words.len() * size_of::<Range<usize>>()
+        let schema = self.schema_bytes + self.schema.synonyms.memory_usage();
+        schema + names + words.total_bytes() + words.len() * size_of::<Range<usize>>()
     }
 
     /// Validates the length of an index name or alias.
@@ -121,20 +143,28 @@ impl IndexDefinition {
     }
 
     pub fn to_entry(&self) -> IndexEntry {
+        self.to_entry_with(self.schema.synonyms.to_pairs())
+    }
+
+    /// Returns the catalog entry for this definition, with `synonyms` instead of its own.
+    pub fn to_entry_with(&self, synonyms: Vec<SynonymPair>) -> IndexEntry {
         let words = self.words.args().iter().map(Vec::from).collect();
-        IndexEntry { name: self.name.clone(), aliases: self.aliases.clone(), words }
+        IndexEntry { name: self.name.clone(), aliases: self.aliases.clone(), words, synonyms }
     }
 
     /// Creates a definition from a stored catalog entry.
     ///
     /// # Errors
-    /// Fails for the same reasons as [`new`](IndexDefinition::new), or if an alias is too long.
+    /// Fails for the same reasons as [`new`](IndexDefinition::new), or if an alias or the list of
+    /// synonyms is too long.
     pub fn from_entry(entry: &IndexEntry) -> Result<IndexDefinition, SearchError> {
         entry.aliases.iter().try_for_each(|alias| IndexDefinition::check_name_length(alias))?;
         let words = OwnedRequest::from_arguments(entry.words.iter().map(Vec::as_slice));
+        let mut synonyms = Synonyms::default();
+        entry.synonyms.iter().try_for_each(|[term, group]| synonyms.insert(term, group))?;
         Ok(IndexDefinition {
             aliases: entry.aliases.clone(),
-            ..IndexDefinition::new(&entry.name, words)?
+            ..IndexDefinition::build(&entry.name, words, synonyms)?
         })
     }
 }

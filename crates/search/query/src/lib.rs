@@ -30,8 +30,10 @@ pub mod request;
 pub mod row;
 pub mod schema;
 mod selection;
+pub mod spelling;
 pub mod term_list;
 pub mod text;
+mod word_lists;
 mod words;
 
 pub use self::budget::{CHECK_INTERVAL, SearchBudget, SearchHost};
@@ -47,6 +49,7 @@ pub use self::request::{
 pub use self::row::{RankingKey, Row, SearchResults, Value};
 pub use self::schema::{DocumentType, Schema, field_separator_arguments};
 pub use self::selection::FieldSelection;
+pub use self::word_lists::{Dictionary, Synonyms, check_word_list_size};
 
 /// Maximum number of open cursors per user and index.
 pub const MAX_CURSORS: usize = 128;

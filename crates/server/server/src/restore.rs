@@ -97,12 +97,13 @@ fn fill(
 }
 
 /// Keeps only the indexes that may cover keys with `prefix`. Functions are dropped because they are
-/// not tied to any key.
+/// not tied to any key, and so are dictionaries whose names lack the prefix.
 fn keep_indexes_of(server: &Server, prefix: &[u8]) -> Result<()> {
     let overlaps = |other: &Vec<u8>| other.starts_with(prefix) || prefix.starts_with(other);
     let changed = server.catalog.apply_change(&server.data, &server.primary, |catalog| {
         catalog.libraries = Libraries::default();
         catalog.indexes.retain(|_, index| index.schema.prefixes.iter().any(overlaps));
+        catalog.dictionaries.retain(|name, _| name.starts_with(prefix));
         Ok(())
     });
     changed.map_err(failed)

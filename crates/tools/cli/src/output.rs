@@ -64,9 +64,9 @@ pub fn to_json(value: &impl Serialize) -> String {
 
 /// Formats a count with a correctly pluralized noun, such as "1 record" or "2,000 records".
 pub fn pluralize(number: u64, thing: &str) -> String {
-    let (thing, plural) = match thing.strip_suffix("library") {
+    let (thing, plural) = match thing.strip_suffix("ary") {
         _ if number == 1 => (thing, ""),
-        Some(kind) => (kind, "libraries"),
+        Some(stem) => (stem, "aries"),
         None if thing.ends_with("index") => (thing, "es"),
         None => (thing, "s"),
     };

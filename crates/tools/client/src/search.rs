@@ -38,6 +38,8 @@ pub struct SearchIndex {
     /// The part of the definition that all servers report identically: the key type, the key
     /// prefixes, and each field's path, name and type.
     pub outline: Words,
+    /// Pairs of a term and the id of a synonym group that contains it.
+    pub synonyms: Vec<[Vec<u8>; 2]>,
 }
 
 impl SearchIndex {
@@ -71,11 +73,11 @@ impl SearchIndex {
         };
         Ok(match replies.find(|reply| is_denied(reply)) {
             Some(Value::Error(error)) => Err(error.to_string()),
-            _ if !synonyms.elements().is_empty() => Err("synonyms are not supported".into()),
             _ if plan.text().is_some_and(|plan| plan.contains(PHONETIC_SOUND)) => {
                 Err("PHONETIC is not supported".into())
             }
-            _ => SearchIndex::from_info(&info),
+            _ => SearchIndex::from_info(&info)
+                .map(|index| SearchIndex { synonyms: synonym_pairs(&synonyms), ..index }),
         })
     }
 
@@ -121,8 +123,18 @@ impl SearchIndex {
             words.push(kind.clone());
             words.extend(if kind == b"VECTOR" { vector(rest)? } else { rest.to_vec() });
         }
-        Ok(SearchIndex { words, outline })
+        Ok(SearchIndex { words, outline, synonyms: Vec::new() })
     }
+}
+
+/// Parses an `FT.SYNDUMP` reply in RESP2.
+fn synonym_pairs(dump: &Value) -> Vec<[Vec<u8>; 2]> {
+    let mut pairs = Vec::new();
+    for entry in dump.elements().chunks_exact(2) {
+        let groups = entry[1].elements().iter();
+        pairs.extend(groups.filter_map(|group| Some([word(&entry[0])?, word(group)?])));
+    }
+    pairs
 }
 
 /// Builds the `FT.CREATE` arguments that follow `VECTOR` for a vector field.

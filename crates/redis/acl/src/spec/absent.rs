@@ -33,8 +33,7 @@ const KINDS: &[(&str, &str)] = &[
         "ts.add ts.alter ts.create ts.createrule ts.decrby ts.del ts.deleterule ts.get ts.incrby \
          ts.info ts.madd ts.mget ts.mrange ts.mrevrange ts.queryindex ts.range ts.revrange",
     ),
-    ("synonyms", "ft.synadd ft.syndump ft.synupdate"),
-    ("spell checks", "ft.dictadd ft.dictdel ft.dictdump ft.spellcheck"),
+    ("numbered synonym groups: use FT.SYNUPDATE", "ft.synadd"),
     ("plans of searches", "ft.explain ft.explaincli ft.profile"),
     ("fused rankings: use FT.AGGREGATE with KNN and ADDSCORES", "ft.hybrid"),
     ("documents within an index: use HSET and HGETALL", "ft.add ft.get"),

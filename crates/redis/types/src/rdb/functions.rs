@@ -45,7 +45,10 @@ pub fn decode_functions(payload: &[u8], max_bytes: usize) -> Result<Vec<CatalogE
         };
         let strings = match &entry {
             CatalogEntry::Library(_) => 0,
-            CatalogEntry::Index(index) => index.aliases.len() + index.words.len(),
+            CatalogEntry::Index(index) => {
+                index.aliases.len() + index.words.len() + 2 * index.synonyms.len()
+            }
+            CatalogEntry::Dictionary(dictionary) => dictionary.terms.len(),
         };
         let overhead = size_of::<CatalogEntry>() + strings * size_of::<Vec<u8>>();
         remaining = remaining.checked_sub(overhead).ok_or(DumpError::Unsupported)?;

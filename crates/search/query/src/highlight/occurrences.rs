@@ -58,7 +58,7 @@ impl<'q> WordFinder<'q> {
                     exact.insert(word.as_slice(), index);
                     stems.insert(stem.as_slice(), index);
                 }
-                Pattern::Prefix(_) | Pattern::Glob(_) | Pattern::Fuzzy(..) => {
+                Pattern::Prefix(_) | Pattern::Glob(_) | Pattern::Fuzzy(..) | Pattern::AnyOf(_) => {
                     patterns.push((index, Box::new(matched.pattern.matcher())));
                 }
             }

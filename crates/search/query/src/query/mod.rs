@@ -7,13 +7,14 @@ mod scanner;
 mod terms;
 mod vectors;
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ops::Bound;
 use std::sync::Arc;
 
 use aryavarth_types::geo::Point;
 
 pub(crate) use self::brackets::{parse_bound, parse_geo_radius};
+pub(crate) use self::terms::LONGEST_PATTERN;
 use crate::budget::SearchHost;
 use crate::error::Result;
 use crate::schema::FieldNumber;
@@ -26,6 +27,8 @@ pub struct Query {
     /// The `VECTOR_RANGE` conditions whose distance is included in the results, each with its
     /// property name.
     pub ranges: Vec<(Vec<u8>, Arc<SimilarityQuery>)>,
+    /// The ids of the synonym groups that the query has expanded.
+    pub synonym_groups: BTreeSet<Vec<u8>>,
 }
 
 #[derive(Debug)]
@@ -63,6 +66,8 @@ pub enum Pattern {
         word: Vec<u8>,
         stem: Vec<u8>,
     },
+    /// Matches any word of a synonym group. The words are sorted, and are scored as a single term.
+    AnyOf(Vec<Vec<u8>>),
     Prefix(Vec<u8>),
     /// A glob pattern with the same syntax as in `KEYS`.
     Glob(Vec<u8>),
@@ -176,6 +181,7 @@ impl Pattern {
         };
         move |term| match self {
             Pattern::Exact(word) | Pattern::Stemmed { word, .. } => term == word,
+            Pattern::AnyOf(words) => words.binary_search_by(|it| it.as_slice().cmp(term)).is_ok(),
             Pattern::Prefix(prefix) => term.starts_with(prefix),
             Pattern::Glob(_) => glob.as_ref().is_some_and(|glob| glob.matches(term)),
             // Rule out terms by length first. One edit changes the length by at most 4 bytes of

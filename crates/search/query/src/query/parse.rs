@@ -11,6 +11,7 @@
 //! ```
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::scanner::Scanner;
@@ -40,6 +41,7 @@ pub(super) struct Parser<'a> {
     pub schema: &'a Schema,
     pub options: &'a QueryOptions<'a>,
     pub ranges: Vec<(Vec<u8>, Arc<SimilarityQuery>)>,
+    pub synonym_groups: BTreeSet<Vec<u8>>,
     memory: &'a dyn SearchBudget,
     depth: usize,
     terms: usize,
@@ -61,6 +63,7 @@ impl Query {
             options,
             memory,
             ranges: Vec::new(),
+            synonym_groups: BTreeSet::new(),
             depth: 0,
             terms: 0,
             bytes: 0,
@@ -74,7 +77,12 @@ impl Query {
         if parser.peek().is_some() {
             return Err(parser.input.syntax_error());
         }
-        Ok(Query { filter: filter.unwrap_or(Node::NOTHING), nearest, ranges: parser.ranges })
+        Ok(Query {
+            filter: filter.unwrap_or(Node::NOTHING),
+            nearest,
+            ranges: parser.ranges,
+            synonym_groups: parser.synonym_groups,
+        })
     }
 }
 

@@ -11,7 +11,7 @@ use crate::words::parse_number;
 
 /// Maximum length in bytes of a wildcard or fuzzy pattern, which has to be matched against every
 /// term.
-const LONGEST_PATTERN: usize = 1024;
+pub(crate) const LONGEST_PATTERN: usize = 1024;
 const MAX_FUZZINESS: usize = 3;
 
 /// The kind of token that starts the next subexpression. It determines which operator the
@@ -102,16 +102,56 @@ pub(super) fn parse_text_term(parser: &mut Parser<'_>, scope: &TextFieldScope) -
         && is_bounded(left, word.first())
         && is_bounded(right, word.last())
     {
-        return if is_stop_word(parser, &word) { Ok(None) } else { phrase(parser, scope, &word) };
+        if is_stop_word(parser, &word) {
+            return Ok(None);
+        }
+        let synonyms = expand_synonyms(parser, scope, &word)?;
+        return Ok(phrase(parser, scope, &word)?.map(|node| with_alternatives(node, synonyms)));
     }
     let Some(pattern) = pattern(parser, left, word, right)? else { return Ok(Some(Node::NOTHING)) };
     match pattern {
         Pattern::Exact(word) if is_stop_word(parser, &word) => Ok(None),
         Pattern::Exact(word) if !parser.options.is_verbatim => {
-            Ok(Some(stemmed(parser, scope, word)))
+            let synonyms = expand_synonyms(parser, scope, &word)?;
+            Ok(Some(with_alternatives(stemmed(parser, scope, word), synonyms)))
         }
         pattern => term(pattern),
     }
+}
+
+/// Returns the nodes that match the synonyms of `word`. As in Redis, synonyms are not stemmed, and
+/// each group includes the word itself, which therefore scores higher than its synonyms.
+fn expand_synonyms(
+    parser: &mut Parser<'_>,
+    scope: &TextFieldScope,
+    word: &[u8],
+) -> Result<Vec<Node>> {
+    let schema = parser.schema;
+    let groups = schema.synonyms.groups_by_term().get(word).filter(|_| !parser.options.is_verbatim);
+    let mut nodes = Vec::new();
+    for group in groups.into_iter().flatten() {
+        parser.count_term_against_limits(group.len())?;
+        parser.synonym_groups.insert(group.clone());
+        let mut words = Vec::new();
+        for term in schema.synonyms.terms_of(group) {
+            parser.count_term_against_limits(term.len())?;
+            if parser.options.language.contains_ideographs(term) {
+                nodes.extend(phrase(parser, scope, term)?);
+            } else {
+                words.push(term.clone());
+            }
+        }
+        nodes.push(Node::Term(scope.clone(), Pattern::AnyOf(words)));
+    }
+    Ok(nodes)
+}
+
+fn with_alternatives(node: Node, mut alternatives: Vec<Node>) -> Node {
+    if alternatives.is_empty() {
+        return node;
+    }
+    alternatives.insert(0, node);
+    Node::Or(alternatives)
 }
 
 fn in_pattern() -> SearchError {

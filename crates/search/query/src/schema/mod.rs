@@ -14,6 +14,7 @@ pub use self::vector::VectorField;
 use crate::aggregate::Expression;
 use crate::error::{Result, invalid_request};
 use crate::text::Language;
+use crate::word_lists::Synonyms;
 
 /// The type of the keys that an index covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +41,9 @@ pub struct Schema {
     pub payload_field: Option<Selector>,
     pub stop_words: BTreeSet<Vec<u8>>,
     pub has_own_stop_words: bool,
+    /// The synonym groups, which only the query parser may use. An index is not rebuilt when they
+    /// change, so its own copy of the schema can have outdated ones.
+    pub synonyms: Synonyms,
     /// Options such as `NOOFFSETS` that make Redis store less. They are accepted but have no
     /// effect.
     pub hints: Vec<String>,

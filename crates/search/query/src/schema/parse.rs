@@ -8,6 +8,7 @@ use super::{DocumentType, Schema, Selector, fields};
 use crate::aggregate::Expression;
 use crate::error::{Result, SearchError, check_limit, invalid_request};
 use crate::text::{Language, STOP_WORDS, lower_case};
+use crate::word_lists::Synonyms;
 use crate::words::{ArgumentReader, bad_arguments_error};
 
 /// Maximum number of key prefixes per index.
@@ -32,6 +33,7 @@ impl Schema {
             payload_field: None,
             stop_words: STOP_WORDS.split(' ').map(Vec::from).collect(),
             has_own_stop_words: false,
+            synonyms: Synonyms::default(),
             hints: Vec::new(),
             fields: Vec::new(),
         };

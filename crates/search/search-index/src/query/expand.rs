@@ -6,9 +6,11 @@ use aryavarth_postings::{FuzzyAutomaton, Layer, Postings};
 use aryavarth_query::error::invalid_request;
 use aryavarth_query::query::Pattern;
 use aryavarth_query::schema::{FieldKind, FieldNumber};
+use aryavarth_query::spelling::{SpellCheck, SpellingCounts, WordUsage};
 use aryavarth_query::{SearchHost, SlotCoverage};
 use roaring::RoaringBitmap;
 
+use super::collector::Collector;
 use super::{ITEMS_PER_WORK_UNIT, Reader};
 use crate::columns::{LONG_TERMS, decode_long_terms};
 use crate::error::Result;
@@ -86,6 +88,69 @@ impl Index {
         }
         Ok(tags.into_iter().collect())
     }
+
+    /// Finds the indexed words that equal or resemble each word of `check`.
+    ///
+    /// # Errors
+    /// Fails if `host` aborts the work.
+    pub fn count_spellings(
+        &self,
+        check: &SpellCheck,
+        part: SlotCoverage<'_>,
+        host: &dyn SearchHost,
+    ) -> Result<SpellingCounts> {
+        let among = self.filter_by_slots(self.indexed_documents().clone(), part)?;
+        let fields = &check.text_fields;
+        let mut candidates = Vec::new();
+        for word in &check.words {
+            let exact = Pattern::Exact(word.text.clone());
+            let mut found = self.count_words(&exact, fields, &word.scope, &among, host)?;
+            if found.is_empty() {
+                found = self.count_words(&word.similar, fields, &word.scope, &among, host)?;
+            }
+            candidates.push(found);
+        }
+        Ok(SpellingCounts { documents: among.len(), candidates })
+    }
+
+    /// Returns the words in `fields` that match `pattern` and occur in a document of `among`.
+    fn count_words(
+        &self,
+        pattern: &Pattern,
+        fields: &[FieldNumber],
+        scope: &[FieldNumber],
+        among: &RoaringBitmap,
+        host: &dyn SearchHost,
+    ) -> Result<BTreeMap<Vec<u8>, WordUsage>> {
+        let fuzzy = build_automaton(pattern, host)?;
+        let matches = pattern.matcher();
+        let mut found = BTreeMap::<Vec<u8>, (RoaringBitmap, bool)>::new();
+        for &field in fields {
+            for vocabulary in self.vocabularies(field, host) {
+                vocabulary.each_candidate(pattern, fuzzy.as_ref(), &mut |text, postings| {
+                    // An exact lookup reports a long word in its truncated form.
+                    let text = if let Pattern::Exact(word) = pattern { &word[..] } else { text };
+                    host.spend(pattern.match_cost(text))?;
+                    if text.is_empty() || !matches(text) {
+                        return Ok(());
+                    }
+                    let mut collector = Collector::new(vocabulary.layer);
+                    collector.add(&postings, host)?;
+                    let live = collector.finish() & among;
+                    if !live.is_empty() {
+                        let (documents, is_in_scope) = found.entry(text.to_vec()).or_default();
+                        *documents |= live;
+                        *is_in_scope |= scope.contains(&field);
+                    }
+                    Ok(())
+                })?;
+            }
+        }
+        let usages = found.into_iter().map(|(word, (documents, is_in_scope))| {
+            (word, WordUsage { documents: documents.len(), is_in_scope })
+        });
+        Ok(usages.collect())
+    }
 }
 
 impl<'r> Reader<'r> {
@@ -99,14 +164,9 @@ impl<'r> Reader<'r> {
     ) -> Result<()> {
         let Reader { index, host, .. } = self;
 
-        let fuzzy = if let Pattern::Fuzzy(word, most) = pattern {
-            FuzzyAutomaton::new(word, *most)
-        } else {
-            None
-        };
-        // Check the timeout, because building a Levenshtein automaton can take up to a millisecond.
-        fuzzy.iter().try_for_each(|_| host.check())?;
-        let is_word = matches!(pattern, Pattern::Exact(_) | Pattern::Stemmed { .. });
+        let fuzzy = build_automaton(pattern, host)?;
+        let is_word =
+            matches!(pattern, Pattern::Exact(_) | Pattern::Stemmed { .. } | Pattern::AnyOf(_));
         let matches = pattern.matcher();
         for &field in fields {
             let weight = index.schema().fields[field].weight();
@@ -160,6 +220,10 @@ impl<'r> Vocabulary<'r> {
             (Pattern::Exact(word) | Pattern::Stemmed { word, .. }, ..) => {
                 self.look_up(&self.words.encode_term(word), show)
             }
+            (Pattern::AnyOf(words), ..) => words.iter().try_for_each(|word| {
+                self.host.spend(pattern.match_cost(word))?;
+                self.look_up(&self.words.encode_term(word), show)
+            }),
             (Pattern::Prefix(prefix), ..) => self.each_with_prefix(prefix, show),
             (.., Some(fuzzy)) => {
                 let mut outcome = Ok(self.host.check()?);
@@ -197,6 +261,14 @@ impl<'r> Vocabulary<'r> {
         }
         Ok(())
     }
+}
+
+/// Returns the Levenshtein automaton for a fuzzy pattern, if it is worth building.
+fn build_automaton(pattern: &Pattern, host: &dyn SearchHost) -> Result<Option<FuzzyAutomaton>> {
+    let Pattern::Fuzzy(word, most) = pattern else { return Ok(None) };
+    // Check the timeout, because building an automaton can take up to a millisecond.
+    host.check()?;
+    Ok(FuzzyAutomaton::new(word, *most))
 }
 
 fn has_any(

@@ -1,4 +1,4 @@
-//! The catalog, which holds the function libraries and the search index definitions.
+//! The catalog, which holds function libraries, search index definitions and spelling dictionaries.
 //!
 //! A published [`Catalog`] is never modified in place. A change edits a copy, which the `store`
 //! module then commits atomically. The serialized format is defined in `aryavarth_types::catalog`.
@@ -13,9 +13,11 @@ use aryavarth_indexer::{IndexDefinition, command_error};
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_lua::Library;
+use aryavarth_query::Dictionary;
 use aryavarth_resp::Args;
 use aryavarth_types::catalog::{
-    CatalogEntry, ConflictPolicy, IndexEntry, MAX_BYTES, decode, encode,
+    CatalogEntry, ConflictPolicy, DictionaryEntry, MAX_BYTES, MAX_WORD_LIST_BYTES,
+    MAX_WORD_LIST_STRINGS, decode, encode,
 };
 
 pub(crate) use self::store::{CatalogLock, CatalogStore, check_size_for_cluster};
@@ -29,8 +31,14 @@ pub(crate) const LIBRARY_BATCH_BYTES: usize = 4 << 20;
 /// Maximum number of indexes and aliases. The limit exists because every write is matched against
 /// the prefixes of all indexes.
 const MAX_INDEXES: usize = 512;
-/// An upper bound, in bytes, on the size of any valid index definition including its aliases.
-const LONGEST_INDEX: usize = 1 << 20;
+/// An upper bound, in bytes, on the size of a valid index definition with its aliases and synonyms.
+const LONGEST_INDEX: usize = (1 << 20) + MAX_WORD_LIST_BYTES;
+/// An upper bound on the number of `FT._RESTORE` arguments that precede those of `FT.CREATE`.
+const MAX_LEADING_ARGUMENTS: usize = MAX_INDEXES + MAX_WORD_LIST_STRINGS + 4;
+/// Maximum number of dictionaries, which bounds the time to copy and measure a catalog.
+const MAX_DICTIONARIES: usize = 512;
+const TOO_MANY_DICTIONARIES: CommandError =
+    CommandError::limit("ERR the limit of 512 dictionaries is exceeded");
 const TOO_MANY_INDEXES: CommandError =
     CommandError::limit("ERR the limit of 512 indexes and aliases is exceeded");
 /// Maximum total size of all index definitions, in bytes. Every node keeps them in parsed form,
@@ -47,6 +55,7 @@ const TOO_LARGE: CommandError = CommandError::text(
 pub(crate) struct Catalog {
     pub libraries: Libraries,
     pub indexes: BTreeMap<Vec<u8>, Arc<IndexDefinition>>,
+    pub dictionaries: BTreeMap<Vec<u8>, Arc<Dictionary>>,
 }
 
 impl Catalog {
@@ -64,7 +73,7 @@ impl Catalog {
     /// retained, because the source may hold them in the same state.
     ///
     /// # Errors
-    /// Fails if an index definition or the first line of a library is invalid.
+    /// Fails if an index definition, a dictionary or the first line of a library is invalid.
     pub fn replace_entries(&mut self, data: &Data, entries: Vec<CatalogEntry>) -> CommandResult {
         let mut checked = Catalog::default();
         for entry in &entries {
@@ -72,6 +81,7 @@ impl Catalog {
                 CatalogEntry::Library(code) => {
                     Library::new(code).map_err(CommandError::from_reason)?;
                 }
+                CatalogEntry::Dictionary(it) => checked.add_dictionary(it.clone())?,
                 CatalogEntry::Index(index) => {
                     checked
                         .add_index(IndexDefinition::from_entry(index).map_err(command_error)?)?;
@@ -108,6 +118,11 @@ impl Catalog {
                     Some(loaded) => catalog.libraries.insert_loaded(loaded),
                     None => new_libraries.push((entry, code)),
                 },
+                CatalogEntry::Dictionary(dictionary) => {
+                    if let Err(error) = catalog.add_dictionary(dictionary.clone()) {
+                        log_failure(entry, &error);
+                    }
+                }
                 CatalogEntry::Index(index) => {
                     let definition = IndexDefinition::from_entry(index).map_err(command_error);
                     if let Err(error) = definition.and_then(|it| catalog.add_index(it)) {
@@ -139,7 +154,8 @@ impl Catalog {
     }
 
     fn index_memory(&self) -> usize {
-        self.indexes.values().map(|it| it.memory_usage()).sum()
+        let dictionaries = self.dictionaries.values().map(|it| it.memory_usage());
+        self.indexes.values().map(|it| it.memory_usage()).chain(dictionaries).sum()
     }
 
     /// Serializes the catalog for storage.
@@ -155,10 +171,13 @@ impl Catalog {
     /// Returns all entries, including the libraries that failed to load.
     pub fn entries(&self) -> Vec<CatalogEntry> {
         let indexes = self.indexes.values().map(|it| CatalogEntry::Index(it.to_entry()));
-        self.libraries.entries().chain(indexes).collect()
+        let dictionaries =
+            self.dictionaries.values().map(|it| CatalogEntry::Dictionary(it.entry().clone()));
+        self.libraries.entries().chain(indexes).chain(dictionaries).collect()
     }
 
-    /// Adds a function library or an index definition.
+    /// Adds an entry. Unless it replaces the existing one, a dictionary or an index with the same
+    /// schema keeps its terms, aliases and synonyms.
     ///
     /// # Errors
     /// Fails if the entry is invalid, exceeds the budget, or has a name that is already in use.
@@ -180,14 +199,47 @@ impl Catalog {
                 match (self.indexes.get(&definition.name), if_exists) {
                     (None, _) | (_, ConflictPolicy::Replace) => {}
                     (Some(known), _) if known.id != definition.id => return Err(INDEX_EXISTS),
-                    (Some(known), _) => definition.aliases.extend(known.aliases.iter().cloned()),
+                    (Some(known), _) => {
+                        let mut merged = known.to_entry();
+                        merged.aliases.extend(index.aliases.iter().cloned());
+                        merged.synonyms.extend_from_slice(&index.synonyms);
+                        definition = IndexDefinition::from_entry(&merged).map_err(command_error)?;
+                    }
                 }
                 let before = self.memory_usage();
                 let replaced = self.indexes.get(&definition.name).map_or(0, |it| it.memory_usage());
                 budget.check_change(before, before - replaced + definition.memory_usage())?;
                 self.add_index(definition)
             }
+            CatalogEntry::Dictionary(dictionary) => {
+                let mut merged = dictionary.clone();
+                if if_exists == ConflictPolicy::Refuse
+                    && let Some(known) = self.dictionaries.get(&merged.name)
+                {
+                    merged.terms.extend(known.entry().terms.iter().cloned());
+                }
+                let replaced =
+                    self.dictionaries.get(&merged.name).map_or(0, |it| it.memory_usage());
+                let dictionary = Dictionary::new(merged).map_err(command_error)?;
+                let before = self.memory_usage();
+                budget.check_change(before, before - replaced + dictionary.memory_usage())?;
+                self.insert_dictionary(dictionary)
+            }
         }
+    }
+
+    /// Adds a dictionary, replacing any existing dictionary of the same name.
+    pub fn add_dictionary(&mut self, entry: DictionaryEntry) -> CommandResult {
+        self.insert_dictionary(Dictionary::new(entry).map_err(command_error)?)
+    }
+
+    fn insert_dictionary(&mut self, dictionary: Dictionary) -> CommandResult {
+        let name = &dictionary.entry().name;
+        if self.dictionaries.len() >= MAX_DICTIONARIES && !self.dictionaries.contains_key(name) {
+            return Err(TOO_MANY_DICTIONARIES);
+        }
+        self.dictionaries.insert(name.clone(), Arc::new(dictionary));
+        Ok(())
     }
 
     /// Looks up an index by name or alias.
@@ -221,17 +273,17 @@ impl Catalog {
     }
 }
 
-/// Parses an index entry from the arguments that follow `APPEND` or `REPLACE` in `FT._RESTORE`.
+/// Parses an index or dictionary from the arguments after `APPEND` or `REPLACE` in `FT._RESTORE`.
 pub(crate) fn parse_index_entry(args: Args<'_>) -> Result<CatalogEntry, CommandError> {
     // Check the size limits before copying the arguments.
-    if args.len() > MAX_INDEXES + 2 {
-        IndexDefinition::check_definition_size(args.starting_at(MAX_INDEXES + 2))
+    if args.len() > MAX_LEADING_ARGUMENTS {
+        IndexDefinition::check_definition_size(args.starting_at(MAX_LEADING_ARGUMENTS))
             .map_err(command_error)?;
     }
     if args.total_bytes() > LONGEST_INDEX {
         return Err(CommandError::text("ERR the definition of the index is too long"));
     }
-    IndexEntry::from_arguments(args.iter()).map(CatalogEntry::Index).ok_or(CommandError::Syntax)
+    CatalogEntry::from_arguments(args.iter()).ok_or(CommandError::Syntax)
 }
 
 /// Checks the catalog's total size. Changes and restores share this limit, so that every backup can

@@ -50,6 +50,7 @@ const FAMILIES: &[CommandGroup<ServerHandler>] = &[
     family("search", "search", search::definitions::COMMANDS),
     family("search", "search", search::queries::COMMANDS),
     family("search", "search", search::config::COMMANDS),
+    family("search", "search", search::word_lists::COMMANDS),
     family("server", "keyspace", size::COMMANDS),
     family("server", "keyspace dangerous", flush::COMMANDS),
     family("server", "keyspace dangerous", databases::COMMANDS),

@@ -220,6 +220,7 @@ fn convert(item: RdbItem) -> Result<Vec<Command>, String> {
         }
         RdbItem::Entry(entry) => restore(*entry),
         RdbItem::Index(index) => super::indexes::create_index_command(&index),
+        RdbItem::Dictionary(dictionary) => super::indexes::create_dictionary_command(dictionary),
         RdbItem::Unsupported(data @ UnsupportedRdbData::SearchIndexes { .. }) => {
             Err(format!("it has {data}; `aryavarth migrate` takes indexes from a running Redis"))
         }

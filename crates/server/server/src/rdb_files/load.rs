@@ -302,7 +302,8 @@ impl Loader<'_> {
             if reader.offset() > before {
                 offset = before;
             }
-            self.flushes.has_search |= matches!(read, Ok(Some(RdbItem::Index(_))));
+            self.flushes.has_search |=
+                matches!(read, Ok(Some(RdbItem::Index(_) | RdbItem::Dictionary(_))));
             if let Ok(Some(item)) = &read {
                 self.keys.record_item(offset, item);
             }

@@ -44,7 +44,10 @@ impl RecentKeys {
                 self.in_pieces.insert(key.clone());
                 self.unsent.push((offset, key));
             }
-            RdbItem::Library(_) | RdbItem::Index(_) | RdbItem::Unsupported(_) => {}
+            RdbItem::Library(_)
+            | RdbItem::Index(_)
+            | RdbItem::Dictionary(_)
+            | RdbItem::Unsupported(_) => {}
         }
     }
 

@@ -6,4 +6,5 @@ pub(crate) mod call;
 pub(crate) mod cursor;
 pub(crate) mod permission;
 pub(crate) mod request;
+pub(crate) mod spelling;
 pub(crate) mod status;

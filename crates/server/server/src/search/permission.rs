@@ -18,6 +18,9 @@ const MAY_NOT_QUERY: CommandError =
 const MAY_NOT_CHANGE: CommandError = CommandError::text(
     "NOPERM User must be allowed to read and write all keys of an index in order to change it",
 );
+const MAY_NOT_USE_DICTIONARY: CommandError = CommandError::text(
+    "NOPERM User must have access to all keys that start with the name of the dictionary",
+);
 
 /// The permissions with which a command runs.
 pub(crate) struct IndexPermissions {
@@ -53,6 +56,23 @@ impl IndexPermissions {
         } else {
             Err(MAY_NOT_CHANGE)
         }
+    }
+
+    /// Checks that the user may read a dictionary, whose name is treated as a key prefix.
+    pub fn check_dictionary_read(&self, name: &[u8]) -> CommandResult {
+        self.check_dictionary(name, KeyFlags::ACCESS)
+    }
+
+    /// Checks that the user may read and change a dictionary.
+    pub fn check_dictionary_change(&self, name: &[u8]) -> CommandResult {
+        self.check_dictionary_read(name)?;
+        self.check_dictionary(name, KeyFlags::DELETE)
+    }
+
+    fn check_dictionary(&self, name: &[u8], access: KeyFlags) -> CommandResult {
+        let is_permitted =
+            self.user.as_ref().is_none_or(|user| user.permits_prefix(self.spec, name, access));
+        if is_permitted { Ok(()) } else { Err(MAY_NOT_USE_DICTIONARY) }
     }
 
     /// Applies `change` to the catalog, and fails unless the user may modify every index whose
@@ -94,7 +114,19 @@ impl IndexPermissions {
         change: impl FnOnce(&mut Catalog) -> CommandResult,
     ) -> CommandResult {
         let before = catalog.indexes.clone();
+        let dictionaries = catalog.dictionaries.clone();
         self.apply_if_permitted(catalog, change)?;
+        for (one, other, command) in [
+            (&catalog.dictionaries, &dictionaries, "ft.dictadd"),
+            (&dictionaries, &catalog.dictionaries, "ft.dictdel"),
+        ] {
+            for (name, dictionary) in one {
+                let terms = &dictionary.entry().terms;
+                if other.get(name).is_none_or(|it| !terms.is_subset(&it.entry().terms)) {
+                    self.for_command(command).check_dictionary_change(name)?;
+                }
+            }
+        }
         for (one, other, of_index, of_alias) in [
             (&catalog.indexes, &before, "ft.create", "ft.aliasadd"),
             (&before, &catalog.indexes, "ft.dropindex", "ft.aliasdel"),
@@ -103,6 +135,12 @@ impl IndexPermissions {
                 let other = other.get(name);
                 if other.is_none_or(|it| it.id != definition.id) {
                     self.check_command(of_index, definition)?;
+                }
+                let synonyms = &definition.schema.synonyms;
+                if !synonyms.groups_by_term().is_empty()
+                    && other.is_none_or(|it| it.schema.synonyms != *synonyms)
+                {
+                    self.check_command("ft.synupdate", definition)?;
                 }
                 let is_in_both =
                     |alias: &Vec<u8>| other.is_some_and(|it| it.aliases.contains(alias));
@@ -114,10 +152,14 @@ impl IndexPermissions {
         Ok(())
     }
 
-    fn check_command(&self, name: &str, definition: &IndexDefinition) -> CommandResult {
+    /// Returns the permissions that the same user has for another command.
+    fn for_command(&self, name: &str) -> IndexPermissions {
         let spec = self.commands.find(name.as_bytes()).expect("the command exists");
-        let usual = IndexPermissions { user: self.user.clone(), spec, commands: self.commands };
-        usual.check_modify_permission(definition).map_err(|_| {
+        IndexPermissions { user: self.user.clone(), spec, commands: self.commands }
+    }
+
+    fn check_command(&self, name: &str, definition: &IndexDefinition) -> CommandResult {
+        self.for_command(name).check_modify_permission(definition).map_err(|_| {
             let index = definition.name.escape_ascii();
             CommandError::new(format!(
                 "NOPERM User must be allowed to run '{name}' for the index {index}"

@@ -8,8 +8,8 @@
 //!  The `count` arguments form the search command. Each shard is `id:first_slot-last_slot`.
 //! ```
 //!
-//! The request carries the complete index definition, because a node may not know about a new index
-//! yet.
+//! The request carries the index definition, because a node may not know about a new index yet. It
+//! includes only those synonym groups that the query uses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -59,6 +59,7 @@ pub(crate) enum IndexOperation {
     Load,
     Info,
     TagValues,
+    SpellCheck,
     /// Lists the indexed keys, so that they can be deleted together with their index.
     Keys,
 }
@@ -73,6 +74,7 @@ impl IndexOperation {
             Self::Load => "LOAD",
             Self::Info => "FT.INFO",
             Self::TagValues => "FT.TAGVALS",
+            Self::SpellCheck => "FT.SPELLCHECK",
             Self::Keys => "FT.DROPINDEX",
         }
     }
@@ -86,7 +88,7 @@ impl IndexOperation {
     pub fn decode(word: &[u8]) -> Option<IndexOperation> {
         [Self::Search, Self::Aggregate, Self::Info, Self::TagValues, Self::Keys]
             .into_iter()
-            .chain([Self::Select, Self::Load])
+            .chain([Self::Select, Self::Load, Self::SpellCheck])
             .find(|operation| word.eq_ignore_ascii_case(operation.encode().as_bytes()))
     }
 }
@@ -254,7 +256,9 @@ impl SearchRequest {
         let options = options.as_flattened().iter().map(String::as_bytes);
         let words =
             OwnedRequest::from_arguments(words.iter().chain(options).chain(suffix.iter().copied()));
-        let Some(replies) = run_on_all_shards(server, self, operation, words.args(), host)? else {
+        let synonyms = request.schema.synonyms.pairs_of(&request.query.synonym_groups);
+        let index = self.definition.to_entry_with(synonyms);
+        let Some(replies) = run_on_all_shards(server, index, operation, words.args(), host)? else {
             return Ok(None);
         };
         let parts: Option<Vec<_>> = replies.into_iter().map(SearchResults::decode).collect();
@@ -328,13 +332,14 @@ pub(crate) fn query_all_shards(
     words: Args<'_>,
     host: &dyn SearchHost,
 ) -> Result<Option<Vec<Value>>, CommandError> {
-    run_on_all_shards(server, search, search.operation, words, host)
+    let index = search.definition.to_entry_with(Vec::new());
+    run_on_all_shards(server, index, search.operation, words, host)
 }
 
 /// Like [`query_all_shards`], for an operation that may be only one stage of the search.
 fn run_on_all_shards(
     server: &Arc<Server>,
-    search: &SearchRequest,
+    index: catalog::IndexEntry,
     operation: IndexOperation,
     words: Args<'_>,
     host: &dyn SearchHost,
@@ -342,7 +347,7 @@ fn run_on_all_shards(
     let Some(leaders) = ShardLeaders::for_server(server, SearchPermit(host)) else {
         return Ok(None);
     };
-    let entry = catalog::encode(&[catalog::CatalogEntry::Index(search.definition.to_entry())]);
+    let entry = catalog::encode(&[catalog::CatalogEntry::Index(index)]);
     let start = cmd("FT._PART").arg(entry).number_arg(words.len() as u64);
     let command = words.iter().skip(1).fold(start.arg(operation.encode()), Command::arg);
     let deadline = clock::monotonic_now() + LEADER_TIMEOUT;

@@ -119,7 +119,13 @@ fn shards_answer_as_a_single_server() {
         .for_each(|line| _ = run_command(&mut single, &line));
     cluster.await_balanced_leaders();
     fill(&cluster);
+    for line in ["FT.SYNUPDATE books pets dog hound", "FT.DICTADD words fog"] {
+        run_command(&mut single, line);
+        write(&mut Client::new(cluster.addresses()), line);
+    }
+    assert_eq!(answer(&cluster, 0, "FT.SEARCH books hound LIMIT 0 0"), "[45]");
     for line in [
+        "FT.SPELLCHECK books dox|red TERMS INCLUDE words",
         "FT.SEARCH books * SORTBY page DESC LIMIT 5 7",
         "FT.SEARCH books * SORTBY page DESC LIMIT 70 7",
         "FT.AGGREGATE books * LOAD * SORTBY 2 @page DESC LIMIT 3 4",

@@ -89,7 +89,7 @@ fn append_only_files_create_change_and_drop_indexes() {
 fn unsupported_options_stop_the_start_unless_the_operator_accepts_the_loss() {
     let directory = with_dump(&fs::read(fixture("7.4", "unsupported.rdb")).unwrap());
     let error = refusal(&directory);
-    for part in ["TEMPORARY of the search index \"temporary\"", "kept: 4", "SKIP_UNREADABLE"] {
+    for part in ["TEMPORARY of the search index \"temporary\"", "kept: 3", "SKIP_UNREADABLE"] {
         assert!(error.contains(part), "{error}");
     }
     let service =
@@ -98,6 +98,18 @@ fn unsupported_options_stop_the_start_unless_the_operator_accepts_the_loss() {
         names(&mut connect_when_loaded(&service)),
         ["kept", "phonetic", "synonyms", "temporary"]
     );
+}
+
+/// This file was written by Redis 8.8 with the search module of Redis Stack 7.4.
+#[test]
+fn synonyms_and_dictionaries_are_loaded() {
+    let directory = with_dump(&fs::read(fixture("7.4", "word_lists.rdb")).unwrap());
+    let service = Service::start_in(directory.path()).unwrap();
+    let mut loaded = connect_when_loaded(&service);
+    let dump: Vec<Vec<String>> = redis::cmd("FT._DUMP").query(&mut loaded).unwrap();
+    assert_eq!(dump[0][..11].join(" "), "i SYNONYMS 8 boy one child one child two girl two");
+    assert_eq!(dump[1], ["names", "DICTIONARY", "Ada", "grace"]);
+    assert_eq!(dump[2], ["places", "DICTIONARY", "café"]);
 }
 
 #[test]

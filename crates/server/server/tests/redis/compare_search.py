@@ -224,6 +224,27 @@ def compare_suggestions(servers, seed, outcomes):
             print(f"    aryavarth: {ours!s:.500}\n    redis:     {theirs!s:.500}", flush=True)
 
 
+def word_list_cases(servers):
+    """Yields searches with synonyms, and spell checks with their scores."""
+    definition = "FT.CREATE i SCHEMA t TEXT NOSTEM u TEXT NOSTEM".split()
+    writes = ["FT.SYNUPDATE i 1 boy child", "FT.SYNUPDATE i 2 child kid", "FT.DICTADD d Wrld help",
+              "HSET a t boy,hello u world", "HSET b t child,hello,help", "HSET c u kid,held"]
+    for protocol, dialect in itertools.product([2, 3], [1, 2]):
+        for server in servers:
+            for words in [["HELLO", protocol], ["FLUSHALL"], definition, *map(str.split, writes)]:
+                ask(server, words)
+        for query, options in itertools.product(["boy", "child", "@u:child", "kid|world", "kid hello", '"boy hello"'], [[], [["VERBATIM"]]]):
+            request = Request("FT.SEARCH", [query], options, dialect)
+            yield Case(definition, request, *(answer(server, request) for server in servers))
+        for query, option in itertools.product(["helo", "@u:helo", "hello -wrld", "chld|hel*"], ["DISTANCE 2", "TERMS INCLUDE d", "TERMS EXCLUDE d"]):
+            request = Request("FT.SPELLCHECK", [query], [option.split()], dialect)
+            yield Case(definition, request, *(Answer(rows=unordered(ask(server, words_of(request)))) for server in servers))
+
+
+def unordered(reply):
+    return sorted(map(unordered, reply), key=repr) if isinstance(reply, list) else reply
+
+
 def report(seed, case):
     print(f"\n--- --first {seed} --seeds 1")
     for words in (case.definition, words_of(case.request)):
@@ -253,7 +274,8 @@ def main():
             # On a busy machine, Redis would return a part of the results.
             ask(servers[-1], ["FT.CONFIG", "SET", "TIMEOUT", 0])
         for seed in range(options.first, options.first + options.seeds):
-            for case in itertools.chain(cursor_cases(servers) if seed == options.first else [], cases(servers, seed), excerpt_cases(servers, seed)):
+            fixed = [cursor_cases(servers), word_list_cases(servers)] if seed == options.first else []
+            for case in itertools.chain(*fixed, cases(servers, seed), excerpt_cases(servers, seed)):
                 outcome = (reason(case) or "UNKNOWN") if differs(case) else "both refuse" if case.ours.error else "equal"
                 outcomes[case.request.command][outcome] += 1
                 if outcome == "UNKNOWN":

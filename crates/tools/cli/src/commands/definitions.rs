@@ -63,8 +63,8 @@ impl DefinitionImporter {
         let if_exists =
             if self.own.contains(&title) { ConflictPolicy::Replace } else { self.if_exists };
         let why = match self.indexes {
-            Indexes::OtherSource if entry.is_index() => return Ok(true),
-            Indexes::OtherTarget if entry.is_index() => "only database 0 has indexes",
+            Indexes::OtherSource if entry.is_for_search() => return Ok(true),
+            Indexes::OtherTarget if entry.is_for_search() => "only database 0 has indexes",
             _ => match (batch_writer.add_catalog_entry(entry, if_exists)?, if_exists) {
                 (AddEntryOutcome::Yes, _) => {
                     self.own.insert(title);
@@ -88,6 +88,10 @@ impl DefinitionImporter {
 }
 
 pub fn display_name(entry: &CatalogEntry) -> String {
-    let kind = if entry.is_index() { "search index" } else { "function library" };
+    let kind = match entry {
+        CatalogEntry::Library(_) => "function library",
+        CatalogEntry::Index(_) => "search index",
+        CatalogEntry::Dictionary(_) => "dictionary",
+    };
     format!("the {kind} \"{}\"", entry.name().escape_ascii())
 }

@@ -88,6 +88,7 @@ fn write_catalog(
             (Format::Jsonl, _) => write_catalog_entry(entry, &mut lines),
             (Format::Tsv | Format::Lines, CatalogEntry::Library(_)) => lost.libraries += 1,
             (Format::Tsv | Format::Lines, CatalogEntry::Index(_)) => lost.indexes += 1,
+            (Format::Tsv | Format::Lines, CatalogEntry::Dictionary(_)) => lost.dictionaries += 1,
         }
     }
     target.write(&lines)

@@ -86,7 +86,9 @@ impl SkipReport {
         }
         match entry {
             CatalogEntry::Library(_) => self.libraries += 1,
-            CatalogEntry::Index(_) => self.other_data.push(display_name(entry)),
+            CatalogEntry::Index(_) | CatalogEntry::Dictionary(_) => {
+                self.other_data.push(display_name(entry))
+            }
         }
         Ok(())
     }

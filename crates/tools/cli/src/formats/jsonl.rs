@@ -8,6 +8,7 @@
 //! {"cmd":"Set","db":3,"key":"k","value":"v"}
 //! {"cmd":"Function","value":"#!lua name=library …"}
 //! {"cmd":"Index","key":"books","value":{"aliases":["b"],"arguments":["SCHEMA","title","TEXT"]}}
+//! {"cmd":"Dictionary","key":"names","value":["ada","grace"]}
 //! {"cmd":"Remove","key":"k"}
 //! ```
 //!
@@ -22,7 +23,7 @@ use std::fmt::Display;
 
 use aryavarth::kvs1::{self, Command};
 use aryavarth::{UnixMillis, ValueTag};
-use aryavarth_types::catalog::{CatalogEntry, IndexEntry};
+use aryavarth_types::catalog::{CatalogEntry, DictionaryEntry, IndexEntry};
 use aryavarth_types::rdb::catalog_entry_from_library;
 use aryavarth_types::types::{self, ValueType};
 use aryavarth_types::validity::ValueValidationError;
@@ -128,13 +129,16 @@ struct JsonIndex {
     #[serde(default)]
     aliases: Vec<Word>,
     arguments: Vec<Word>,
+    /// Pairs of a term and the id of its synonym group.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    synonyms: Vec<[Word; 2]>,
 }
 
 #[derive(Serialize)]
-struct IndexLine<'a> {
+struct CatalogLine<'a, V> {
     #[serde(flatten)]
     record: JsonRecord<'a>,
-    value: JsonIndex,
+    value: V,
 }
 
 #[derive(Deserialize, Serialize)]
@@ -162,7 +166,7 @@ impl Word {
     }
 }
 
-/// Appends a function library or index definition as one newline-terminated line.
+/// Appends a catalog entry as one newline-terminated line.
 pub fn write_catalog_entry(entry: &CatalogEntry, line: &mut Vec<u8>) {
     let written = match entry {
         CatalogEntry::Library(code) => {
@@ -174,8 +178,18 @@ pub fn write_catalog_entry(entry: &CatalogEntry, line: &mut Vec<u8>) {
             let value = JsonIndex {
                 aliases: index.aliases.iter().map(|it| Word::of(it)).collect(),
                 arguments: index.words.iter().map(|it| Word::of(it)).collect(),
+                synonyms: index
+                    .synonyms
+                    .iter()
+                    .map(|[term, group]| [Word::of(term), Word::of(group)])
+                    .collect(),
             };
-            serde_json::to_writer(&mut *line, &IndexLine { record, value })
+            serde_json::to_writer(&mut *line, &CatalogLine { record, value })
+        }
+        CatalogEntry::Dictionary(DictionaryEntry { name, terms }) => {
+            let record = JsonRecord { cmd: "Dictionary", ..JsonRecord::new_remove_record(name) };
+            let value: Vec<Word> = terms.iter().map(|it| Word::of(it)).collect();
+            serde_json::to_writer(&mut *line, &CatalogLine { record, value })
         }
     };
     written.expect("a record is always JSON");
@@ -227,6 +241,9 @@ impl Line {
         if self.cmd.eq_ignore_ascii_case("index") {
             return Ok(ParsedLine::Catalog(CatalogEntry::Index(self.index()?)));
         }
+        if self.cmd.eq_ignore_ascii_case("dictionary") {
+            return Ok(ParsedLine::Catalog(CatalogEntry::Dictionary(self.dictionary()?)));
+        }
         if !self.cmd.eq_ignore_ascii_case("function") {
             return Ok(ParsedLine::Record(self.db.unwrap_or(0), self.operation()?));
         }
@@ -239,10 +256,24 @@ impl Line {
     fn index(self) -> Result<IndexEntry, String> {
         let json: JsonIndex = serde_json::from_value(self.value.ok_or("\"value\" is missing")?)
             .map_err(|error| format!("\"value\" is not a valid index: {error}"))?;
+        let mut synonyms = Vec::new();
+        for [term, group] in json.synonyms {
+            synonyms.push([term.into_bytes()?, group.into_bytes()?]);
+        }
         Ok(IndexEntry {
             name: bytes("key", self.key, self.key_base64)?.ok_or("\"key\" is missing")?,
             aliases: json.aliases.into_iter().map(Word::into_bytes).collect::<Result<_, _>>()?,
             words: json.arguments.into_iter().map(Word::into_bytes).collect::<Result<_, _>>()?,
+            synonyms,
+        })
+    }
+
+    fn dictionary(self) -> Result<DictionaryEntry, String> {
+        let terms: Vec<Word> = serde_json::from_value(self.value.ok_or("\"value\" is missing")?)
+            .map_err(|error| format!("\"value\" is not a list of terms: {error}"))?;
+        Ok(DictionaryEntry {
+            name: bytes("key", self.key, self.key_base64)?.ok_or("\"key\" is missing")?,
+            terms: terms.into_iter().map(Word::into_bytes).collect::<Result<_, _>>()?,
         })
     }
 

@@ -5,7 +5,7 @@ use std::slice;
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_client::Info;
 use aryavarth_resp::{Command, ErrorReason, ErrorReply, Value, cmd};
-use aryavarth_types::catalog::{CatalogEntry, ConflictPolicy, IndexEntry};
+use aryavarth_types::catalog::{CatalogEntry, ConflictPolicy};
 use aryavarth_types::rdb;
 
 use super::kind::ServerKind;
@@ -27,14 +27,12 @@ pub fn fetch_libraries(link: &mut ServerConnection) -> Result<Vec<CatalogEntry>>
     })
 }
 
-/// Fetches the server's search index definitions. The result is empty for Redis, which cannot dump
-/// them.
+/// Fetches the server's search index definitions and dictionaries. The result is empty for Redis,
+/// which cannot dump them.
 pub fn fetch_indexes(link: &mut ServerConnection) -> Result<Vec<CatalogEntry>> {
     let Some(reply) = ask_if_known(link, &cmd("FT._DUMP"))? else { return Ok(Vec::new()) };
     let entry = |value: Value| {
-        let index = IndexEntry::from_arguments(value.elements().iter().filter_map(Value::bytes));
-        index
-            .map(CatalogEntry::Index)
+        CatalogEntry::from_arguments(value.elements().iter().filter_map(Value::bytes))
             .ok_or_else(|| unexpected_reply_error("FT._DUMP", &value, link.name()))
     };
     expect_array("FT._DUMP", reply, link.name())?.into_iter().map(entry).collect()
@@ -52,10 +50,13 @@ pub(super) fn add(
         ErrorReason::IndexNameTaken => true,
         _ => false,
     };
-    if let CatalogEntry::Index(index) = entry {
-        match link
-            .query_with_leader_retry(&index.restore_command(if_exists), CommandAccess::Writes)?
-        {
+    let native = match entry {
+        CatalogEntry::Library(_) => None,
+        CatalogEntry::Index(index) => Some(index.restore_command(if_exists)),
+        CatalogEntry::Dictionary(dictionary) => Some(dictionary.restore_command(if_exists)),
+    };
+    if let Some(restore) = native {
+        match link.query_with_leader_retry(&restore, CommandAccess::Writes)? {
             Value::Error(error) if is_unknown_command(&error) => {}
             Value::Error(error) if is_conflict(&error) => return Ok(AddEntryOutcome::NameIsTaken),
             Value::Error(error) => return Err(failure_from_reply(&error, link.endpoint())),

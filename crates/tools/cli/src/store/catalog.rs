@@ -1,8 +1,11 @@
 //! Reads and updates the catalog of function libraries and search indexes in a local store, in the
 //! form that a server expects.
 
+use std::collections::BTreeSet;
+use std::mem::discriminant;
+
 use aryavarth::KvStore;
-use aryavarth_query::IndexDefinition;
+use aryavarth_query::{Dictionary, IndexDefinition};
 use aryavarth_topology::reserved::FUNCTIONS;
 use aryavarth_types::catalog::{self, CatalogEntry, ConflictPolicy, MAX_BYTES};
 
@@ -24,19 +27,23 @@ pub fn catalog_entries(stored: Option<Vec<u8>>) -> Result<Vec<CatalogEntry>> {
     })
 }
 
-/// Fails with [`Exit::Input`] if the entry is an index definition that a server would reject.
+/// Fails with [`Exit::Input`] if the entry is an index or dictionary that a server would reject.
 pub fn validate_index_definition(entry: &CatalogEntry) -> Result<()> {
-    let CatalogEntry::Index(index) = entry else { return Ok(()) };
-    IndexDefinition::from_entry(index).map(drop).map_err(|error| {
-        let name = index.name.escape_ascii();
+    let (kind, checked) = match entry {
+        CatalogEntry::Library(_) => return Ok(()),
+        CatalogEntry::Index(it) => ("search index", IndexDefinition::from_entry(it).map(drop)),
+        CatalogEntry::Dictionary(it) => ("dictionary", Dictionary::new(it.clone()).map(drop)),
+    };
+    checked.map_err(|error| {
+        let name = entry.name().escape_ascii();
         let why = error.to_string();
-        let text = format!("the search index \"{name}\" is invalid: {}", why.escape_debug());
+        let text = format!("the {kind} \"{name}\" is invalid: {}", why.escape_debug());
         Failure::new(Exit::Input, text)
     })
 }
 
 /// Adds a catalog entry following the rules of `FT._RESTORE`. If an identical index already exists,
-/// their aliases are merged.
+/// their aliases and synonyms are merged, as are the terms of dictionaries with the same name.
 pub(super) fn add(
     store: &KvStore,
     entry: &CatalogEntry,
@@ -45,7 +52,7 @@ pub(super) fn add(
     validate_index_definition(entry)?;
     let mut entries = catalog_entries(store.get(FUNCTIONS)?)?;
     let has_name =
-        |it: &CatalogEntry| it.is_index() == entry.is_index() && it.name() == entry.name();
+        |it: &CatalogEntry| discriminant(it) == discriminant(entry) && it.name() == entry.name();
     let known = entries.iter().position(has_name).map(|place| entries.remove(place));
     let mut entry = entry.clone();
     match (known.filter(|_| if_exists == ConflictPolicy::Refuse), &mut entry) {
@@ -53,10 +60,18 @@ pub(super) fn add(
             if known.words == new.words =>
         {
             new.aliases.extend(known.aliases);
+            let mut seen = BTreeSet::new();
+            new.synonyms.splice(..0, known.synonyms);
+            new.synonyms.retain(|pair| seen.insert(pair.clone()));
+        }
+        (Some(CatalogEntry::Dictionary(known)), CatalogEntry::Dictionary(new)) => {
+            new.terms.extend(known.terms);
         }
         (Some(known), new) if known != *new => return Ok(AddEntryOutcome::NameIsTaken),
         _ => {}
     }
+    // Validate again, because merging may have exceeded a limit.
+    validate_index_definition(&entry)?;
     if entries.iter().any(|other| share_a_name(other, &entry)) {
         return Ok(AddEntryOutcome::NameIsTaken);
     }

@@ -42,9 +42,10 @@ fn an_import_brings_the_indexes_of_redis_stack_and_names_each_loss() {
         "/../../server/server/tests/redis-stack-7.4/unsupported.rdb"
     );
     let place = TestDir::new();
-    let losses = contains("GEOSHAPE").and(contains("the synonyms of the search index"));
+    let losses = contains("GEOSHAPE").and(contains("PHONETIC of the search index"));
     place.run(&["import", file]).success().stderr(losses);
     place.run(&["export", "-"]).success().stdout(contains("kept").and(contains("shapes").not()));
+    place.run(&["export", "-"]).success().stdout(contains(r#""synonyms":[["#));
     TestDir::new().run(&["import", "--strict", file]).code(9);
 }
 

@@ -141,6 +141,8 @@ fn fill(client: &mut Connection, size: Size) {
     let all = |word: &dyn Fn(u64) -> String| (1..=count).map(word).collect::<Vec<_>>().join(" ");
     client.call(&[b"FUNCTION", b"LOAD", b"REPLACE", LIBRARY.as_bytes()]);
     run(client, "FT._RESTORE APPEND index 1 alias PREFIX 1 none: SCHEMA n TAG");
+    run(client, "FT.SYNUPDATE index young boy child");
+    run(client, "FT.DICTADD names ada grace");
     for database in [3, 0].into_iter().skip(usize::from(matches!(size, Size::Huge))) {
         let mut lines = vec![
             format!("SELECT {database}"),

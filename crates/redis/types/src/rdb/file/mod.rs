@@ -44,7 +44,7 @@ use super::object::Object;
 use super::read::{self, RdbDialect};
 use super::string::Reader;
 use super::suggestions;
-use crate::catalog::IndexEntry;
+use crate::catalog::{DictionaryEntry, IndexEntry};
 use crate::validity::{self, ValueValidationError};
 
 pub use stream_pieces::SpoolFile;
@@ -111,6 +111,8 @@ pub enum RdbItem {
     /// An index defined by Redis's search module. Indexes are returned after all function
     /// libraries, because a library may encode an older definition of the same index.
     Index(IndexEntry),
+    /// A spelling dictionary of Redis's search module.
+    Dictionary(DictionaryEntry),
     Entry(Box<RdbEntry>),
     /// A continuation of the previous entry, when reading
     /// [in pieces](RdbReader::with_chunked_reading). Only a key's last piece carries its
@@ -371,8 +373,8 @@ impl<R: BufRead> RdbReader<R> {
                 opcode::IDLE => skip_parts(&[N], &mut self.input)?,
                 opcode::FREQUENCY => self.input.skip_bytes(1)?,
                 opcode::MODULE => {
-                    if let Some(data) = self.module_data()? {
-                        return Ok(Some(RdbItem::Unsupported(data)));
+                    if let Some(item) = self.module_data()? {
+                        return Ok(Some(item));
                     }
                 }
                 opcode::SLOT_IMPORT if self.dialect == RdbDialect::Valkey => {
@@ -395,15 +397,22 @@ impl<R: BufRead> RdbReader<R> {
         }
     }
 
-    /// Reads module data that does not belong to a key. Returns a description of anything that
-    /// cannot be loaded.
-    fn module_data(&mut self) -> Result<Option<UnsupportedRdbData>, RdbError> {
+    /// Reads module data that does not belong to a key. Returns its first dictionary, or a
+    /// description of anything that cannot be loaded.
+    fn module_data(&mut self) -> Result<Option<RdbItem>, RdbError> {
         let id = self.input.read_length()?;
         skip_parts(&[N, N], &mut self.input)?;
         self.input.start_capture(MAX_SEARCH_DATA);
         let outline = module::skip_module_value(&mut self.input)?;
-        let is_search = super::module::module_type_name(id) == unsupported::SEARCH_INDEXES;
-        let kept = self.input.finish_capture().filter(|_| is_search);
+        let name = super::module::module_type_name(id);
+        let captured = self.input.finish_capture();
+        if name == search::DICTIONARIES
+            && let Some(items) = captured.and_then(|bytes| search::decode_dictionaries(id, bytes))
+        {
+            self.queued.extend(items);
+            return Ok(self.queued.pop_front());
+        }
+        let kept = captured.filter(|_| name == unsupported::SEARCH_INDEXES);
         // Decode only the first list of indexes, so that memory use stays bounded. Redis saves all
         // indexes in one list.
         if self.indexes.is_empty()
@@ -413,7 +422,8 @@ impl<R: BufRead> RdbReader<R> {
             return Ok(None);
         }
         self.search_data = kept.map(Vec::from);
-        Ok(outline.has_content.then(|| UnsupportedRdbData::for_module(id, outline.first_number)))
+        let data = UnsupportedRdbData::for_module(id, outline.first_number);
+        Ok(outline.has_content.then_some(RdbItem::Unsupported(data)))
     }
 
     /// Verifies the checksum at the end of the file. If any keys had unsupported metadata, the

@@ -385,7 +385,8 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
             (false, _) => {}
         }
         for entry in entries {
-            let wanted = if flushes && entry.is_index() { ConflictPolicy::Replace } else { wanted };
+            let wanted =
+                if flushes && entry.is_for_search() { ConflictPolicy::Replace } else { wanted };
             let if_exists = policy(&server.data, &catalog.libraries, &entry, wanted);
             if let CatalogEntry::Library(code) = &entry {
                 let library = Library::new(code).map_err(CommandError::from_reason)?;

@@ -1,6 +1,7 @@
 //! Commands that create, alter and drop search indexes. The internal `FT._*` commands include the
 //! idempotent variants that Redis sends to its replicas.
 
+use std::cell::Cell;
 use std::sync::Arc;
 
 use aryavarth_acl::spec::{CommandProperties, SpecialCommand};
@@ -99,7 +100,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     ),
 ];
 
-const fn changing(name: &'static str, run: ServerHandler, arity: i32) -> Command {
+pub(super) const fn changing(name: &'static str, run: ServerHandler, arity: i32) -> Command {
     Command::new(name, run).arity(arity).flags("write noscript")
 }
 
@@ -112,30 +113,44 @@ fn is_repeatable(cx: &ServerContext<'_, '_>) -> bool {
 /// Changes the index definitions on a background thread, and replies `OK` once the change is
 /// durable. Inside a transaction, the change is instead made to a private copy of the catalog,
 /// which is committed together with the transaction.
-fn change(
+pub(super) fn change(
     cx: &mut ServerContext<'_, '_>,
     reply: &mut Reply<'_>,
     change: impl Fn(&mut Catalog) -> CommandResult + Send + 'static,
 ) -> CommandResult {
+    change_and_reply(cx, reply, change, |reply, ()| reply.ok())
+}
+
+/// Like [`change`], but replies by passing the result of the change to `write`.
+pub(super) fn change_and_reply<T: Default + 'static>(
+    cx: &mut ServerContext<'_, '_>,
+    reply: &mut Reply<'_>,
+    change: impl Fn(&mut Catalog) -> Result<T, CommandError> + Send + 'static,
+    write: fn(&mut Reply<'_>, T),
+) -> CommandResult {
     let permissions = IndexPermissions::from_context(cx);
     let budget = CatalogBudget::for_sender(&cx.server().data, cx.session.request_origin());
-    let change = move |catalog: &mut Catalog| {
+    let change = move |catalog: &mut Catalog, result: &Cell<T>| {
         let before = catalog.memory_usage();
-        permissions.apply_if_permitted(catalog, &change)?;
+        permissions.apply_if_permitted(catalog, |it| change(it).map(|value| result.set(value)))?;
         budget.check_change(before, catalog.memory_usage())
     };
     if cx.mode == CommandMode::Single {
-        return cx.offload_and_reply_ok(reply, |server| {
-            server.catalog.apply_change(&server.data, &server.primary, change)
+        return cx.offload(reply, move |server, reply| {
+            let result = Cell::<T>::default();
+            server.catalog.apply_change(&server.data, &server.primary, |it| change(it, &result))?;
+            write(reply, result.take());
+            Ok(())
         });
     }
     let own =
         cx.turn.unit.catalog().ok_or(CommandError::text("ERR an index cannot be changed here"))?;
     // Work on a copy, so that a failed command leaves the transaction's catalog unchanged.
     let mut changed = Catalog::clone(own);
-    change(&mut changed)?;
+    let result = Cell::<T>::default();
+    change(&mut changed, &result)?;
     *own = Arc::new(changed);
-    reply.ok();
+    write(reply, result.take());
     Ok(())
 }
 
@@ -195,8 +210,8 @@ fn alter(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
         let old = catalog.find_index(&name).ok_or_else(|| UNKNOWN.error(&name))?;
         let words =
             OwnedRequest::from_arguments(old.words.args().iter().chain(fields.args().iter()));
-        match IndexDefinition::new(&name, words) {
-            Ok(new) => catalog.add_index(IndexDefinition { aliases: old.aliases.clone(), ..new }),
+        match old.revised(words, old.schema.synonyms.clone()) {
+            Ok(new) => catalog.add_index(new),
             Err(SearchError::DuplicateField(_)) if is_repeatable => Ok(()),
             Err(why) => Err(command_error(why)),
         }
@@ -372,15 +387,19 @@ fn dump(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
         // Require access to every index, because a partial dump would be mistaken for a complete
         // one.
         catalog.indexes.values().try_for_each(|index| permissions.check_read_permission(index))?;
-        reply.array_header(catalog.indexes.len());
+        catalog.dictionaries.keys().try_for_each(|name| permissions.check_dictionary_read(name))?;
+        reply.array_header(catalog.indexes.len() + catalog.dictionaries.len());
         for index in catalog.indexes.values() {
             reply.bulk_array(index.to_entry().to_arguments().iter().map(Vec::as_slice));
+        }
+        for dictionary in catalog.dictionaries.values() {
+            reply.bulk_array(dictionary.entry().to_arguments().iter().map(Vec::as_slice));
         }
         Ok(())
     })
 }
 
-/// `FT._RESTORE APPEND|REPLACE index count [alias …] [option …] SCHEMA field …`
+/// `FT._RESTORE APPEND|REPLACE argument …`, with the arguments of one element of `FT._DUMP`.
 fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let mut policies = [ConflictPolicy::Refuse, ConflictPolicy::Replace].into_iter();
     let if_exists =

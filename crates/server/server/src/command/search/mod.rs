@@ -4,6 +4,7 @@
 pub(super) mod config;
 pub(super) mod definitions;
 pub(super) mod queries;
+pub(super) mod word_lists;
 
 use std::sync::Arc;
 

@@ -1,6 +1,7 @@
 //! Commands that query search indexes. Each runs on a background thread and, in a sharded cluster,
 //! queries all shards.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use aryavarth_acl::spec::CommandProperties;
@@ -65,7 +66,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .docs("For nodes of a cluster: answers a search for some shards", "8.0.0", MATCHES),
 ];
 
-const fn reading(name: &'static str, run: ServerHandler, arity: i32) -> Command {
+pub(super) const fn reading(name: &'static str, run: ServerHandler, arity: i32) -> Command {
     Command::new(name, run).arity(arity).flags("readonly").keyspace_wide()
 }
 
@@ -297,6 +298,13 @@ fn part(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
                     [counts.indexed, counts.failed]
                         .into_iter()
                         .for_each(|it| reply.integer(it as i64));
+                } else if operation == IndexOperation::SpellCheck {
+                    let check =
+                        search.parse_spell_check(words, server, &BTreeMap::new(), &running)?;
+                    let counts = running.with_index(indexer, definition, |index, host| {
+                        index.count_spellings(&check, part, host)
+                    })?;
+                    counts.encode(reply);
                 } else {
                     reply.bulk_array(
                         search.list_local_tags_or_keys(server, &running, words, part)?.iter(),

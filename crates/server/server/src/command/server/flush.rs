@@ -95,10 +95,14 @@ fn flush(
     cx.offload_and_reply_ok(reply, move |server| {
         crate::databases::flush::flush_databases(server, &databases)?;
         if drops_indexes
-            && server.catalog.current_catalog(&server.data).is_ok_and(|it| !it.indexes.is_empty())
+            && server
+                .catalog
+                .current_catalog(&server.data)
+                .is_ok_and(|it| !it.indexes.is_empty() || !it.dictionaries.is_empty())
         {
             server.catalog.apply_change(&server.data, &server.primary, |catalog| {
                 catalog.indexes.clear();
+                catalog.dictionaries.clear();
                 Ok(())
             })?;
         }

@@ -8,8 +8,9 @@ use std::collections::BTreeSet;
 
 use aryavarth_client::{Connection, SearchIndex};
 use aryavarth_indexer::IndexDefinition;
-use aryavarth_resp::{Command, OwnedRequest, Value, cmd};
+use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_settings::Config;
+use aryavarth_types::catalog::IndexEntry;
 
 use super::follow::ReplicationFailure;
 use super::{ReplicaOfAddress, link, transport};
@@ -39,8 +40,10 @@ pub(super) fn fetch_definitions(
     let mut definitions = Vec::new();
     for name in SearchIndex::parse_index_names(&list) {
         let definition = SearchIndex::fetch(&name, &mut ask)?.and_then(|index| {
-            let words = OwnedRequest::from_arguments(index.words.iter().map(Vec::as_slice));
-            IndexDefinition::new(&name, words).map_err(|error| error.to_string())
+            let SearchIndex { words, synonyms, .. } = index;
+            let entry =
+                IndexEntry { name: name.clone(), aliases: BTreeSet::new(), words, synonyms };
+            IndexDefinition::from_entry(&entry).map_err(|error| error.to_string())
         });
         // Ignore a failure if the index has been dropped since it was listed.
         if definition.is_ok()

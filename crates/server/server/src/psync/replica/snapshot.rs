@@ -77,7 +77,7 @@ pub(super) fn stage_snapshot(
             }
             continue;
         }
-        flushes.has_search |= matches!(item, RdbItem::Index(_));
+        flushes.has_search |= matches!(item, RdbItem::Index(_) | RdbItem::Dictionary(_));
         keys.record_item(offset, &item);
         match check_key(&item).and_then(|()| rdb_item_to_commands(item)) {
             Ok(commands) => commands

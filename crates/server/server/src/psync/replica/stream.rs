@@ -16,7 +16,7 @@ use super::round::ReplicationAttempt;
 use super::stored_offset::{COMMAND_BOUNDARY_MARKER, OffsetTracker};
 use crate::psync::position::{OffsetAccuracy, ReplicationPosition};
 use crate::rdb_files::{
-    CommandApplier, IndexFlushDetector, drop_indexes_except, input_memory_limit,
+    AddedAfterFlush, CommandApplier, IndexFlushDetector, drop_indexes_except, input_memory_limit,
 };
 use crate::server::Server;
 
@@ -47,7 +47,7 @@ enum Demand {
     Nothing,
     Acknowledgement,
     /// Drop all search indexes except the listed ones.
-    KeepIndexes(Vec<Vec<u8>>),
+    KeepIndexes(AddedAfterFlush),
 }
 
 impl<'s> MasterStream<'s> {
@@ -212,7 +212,7 @@ fn selected_by(server: &Server, unit: &[u8]) -> Option<u64> {
 /// such as `FT.SUGADD`, whose keys exist on only one master.
 fn is_index_command(name: &[u8]) -> bool {
     let mut data_commands = aryavarth_commands::FAMILIES.iter().flat_map(|family| family.commands);
-    name.starts_with(b"FT.")
+    name.get(..3).is_some_and(|prefix| prefix.eq_ignore_ascii_case(b"FT."))
         && !data_commands.any(|it| name.eq_ignore_ascii_case(it.name.as_bytes()))
 }
 

@@ -33,6 +33,7 @@ pub struct DataLossReport {
     pub collections: u64,
     pub libraries: u64,
     pub indexes: u64,
+    pub dictionaries: u64,
     pub names: u64,
     pub deadlines: u64,
 }
@@ -67,6 +68,7 @@ impl DataLossReport {
             (self.collections, "", "key", &format!(" of other types than string{JSONL}")),
             (self.libraries, "", "function library", JSONL),
             (self.indexes, "", "search index", JSONL),
+            (self.dictionaries, "", "dictionary", JSONL),
             (self.names, "the key of ", "record", JSONL),
             (self.deadlines, "the expiry of ", "record", JSONL),
         ];

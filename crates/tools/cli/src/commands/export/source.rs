@@ -106,7 +106,7 @@ impl ExportSource {
                 .or_else(|it| corruption.leave_out_one(it).map(|()| None))?,
         };
         let mut entries = catalog_entries(stored)?;
-        entries.retain(|entry| entry.is_index() || !self.is_single_database());
+        entries.retain(|entry| entry.is_for_search() || !self.is_single_database());
         Ok(entries)
     }
 

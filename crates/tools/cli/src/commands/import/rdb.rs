@@ -8,8 +8,8 @@ use std::path::Path;
 
 use aryavarth::UnixMillis;
 use aryavarth::limits::MAX_VALUE_LENGTH;
-use aryavarth_query::IndexDefinition;
-use aryavarth_types::catalog::{self, IndexEntry};
+use aryavarth_query::{Dictionary, IndexDefinition, SearchError};
+use aryavarth_types::catalog::CatalogEntry;
 use aryavarth_types::glob::Pattern;
 use aryavarth_types::rdb::{
     RdbEntry, RdbError, RdbItem, RdbReader, RdbValue, catalog_entry_from_library,
@@ -177,7 +177,14 @@ impl Loader<'_, '_> {
                     let entry = catalog_entry_from_library(code);
                     self.skipped.store_catalog_entry(&entry, &mut self.definitions, self.filler)?;
                 }
-                RdbItem::Index(index) => self.store_index(index)?,
+                RdbItem::Index(index) => {
+                    let error = IndexDefinition::from_entry(&index).err();
+                    self.store_if_valid(&CatalogEntry::Index(index), error)?;
+                }
+                RdbItem::Dictionary(dictionary) => {
+                    let error = Dictionary::new(dictionary.clone()).err();
+                    self.store_if_valid(&CatalogEntry::Dictionary(dictionary), error)?;
+                }
                 RdbItem::Entry(entry) if is_wanted && self.matches(&entry.key) => {
                     self.store(*entry)?
                 }
@@ -193,17 +200,15 @@ impl Loader<'_, '_> {
         Ok(())
     }
 
-    /// Imports a search index definition. If it uses Redis options that are unsupported here, the
-    /// index is skipped with a warning and its keys are still imported.
-    fn store_index(&mut self, index: IndexEntry) -> Result<()> {
-        let checked = IndexDefinition::from_entry(&index);
-        let index = &catalog::CatalogEntry::Index(index);
-        if let Err(error) = checked {
-            self.definitions.warn_skipped(index, &error.to_string().escape_debug().to_string());
-            self.skipped.other_data.push(display_name(index));
+    /// Imports a search index definition or a dictionary. If its validation found an `error`, such
+    /// as an unsupported option, it is skipped with a warning and the keys are still imported.
+    fn store_if_valid(&mut self, entry: &CatalogEntry, error: Option<SearchError>) -> Result<()> {
+        if let Some(error) = error {
+            self.definitions.warn_skipped(entry, &error.to_string().escape_debug().to_string());
+            self.skipped.other_data.push(display_name(entry));
             return Ok(());
         }
-        self.skipped.store_catalog_entry(index, &mut self.definitions, self.filler)
+        self.skipped.store_catalog_entry(entry, &mut self.definitions, self.filler)
     }
 
     fn matches(&self, key: &[u8]) -> bool {

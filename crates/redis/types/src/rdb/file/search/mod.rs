@@ -6,17 +6,21 @@
 //! ```
 //!
 //! RDB files contain only the definitions, because Redis also rebuilds its indexes from the keys.
+//! Spelling dictionaries follow the keys, as a list of `name │ count │ term, score …`.
 
 mod field;
 
 use super::{RdbItem, UnsupportedRdbData};
-use crate::catalog::IndexEntry;
+use crate::catalog::{DictionaryEntry, IndexEntry, SynonymPair};
 use crate::rdb::module::ModuleReader;
 use crate::rdb::string::Reader;
 
 /// The index encoding version of Redis Stack 7.2 and 7.4. Other versions are rejected, because no
 /// test file covers them.
 const VERSION: u16 = 23;
+/// The module type name under which Redis saves its spelling dictionaries.
+pub(super) const DICTIONARIES: &str = "scdtype00";
+const DICTIONARY_VERSION: u16 = 1;
 /// Maximum memory of all decoded definitions, in bytes.
 const MAX_MEMORY: usize = 64 << 20;
 /// Estimated memory in bytes for one decoded list element, such as a field with its arguments.
@@ -44,16 +48,36 @@ type Words = Vec<Vec<u8>>;
 /// Decodes the indexes in the data of module type `id`, along with any unsupported features they
 /// use. Returns `None` if the encoding is unknown.
 pub(super) fn decode_indexes(id: u64, bytes: &[u8]) -> Option<Vec<RdbItem>> {
+    Some(decode_list(id, VERSION, bytes, index)?.into_iter().flatten().collect())
+}
+
+/// Decodes the spelling dictionaries in the data of module type `id`. Returns `None` if the
+/// encoding is unknown.
+pub(super) fn decode_dictionaries(id: u64, bytes: &[u8]) -> Option<Vec<RdbItem>> {
+    decode_list(id, DICTIONARY_VERSION, bytes, |from| {
+        let name = text(from)?;
+        let terms = list(from, |from| text(from).zip(from.read_double()))?;
+        let terms = terms.into_iter().map(|(term, _score)| term).collect();
+        Some(RdbItem::Dictionary(DictionaryEntry { name, terms }))
+    })
+}
+
+fn decode_list<T>(
+    id: u64,
+    version: u16,
+    bytes: &[u8],
+    element: impl Fn(&mut ModuleReader<'_, '_>) -> Option<T>,
+) -> Option<Vec<T>> {
     let mut room = MAX_MEMORY;
     let mut take = |bytes| room.checked_sub(bytes).map(|left| room = left).is_some();
     let mut reader = Reader::with_memory_accounting(bytes, MAX_MEMORY, &mut take);
     let mut from = ModuleReader::new(id, &mut reader);
-    if from.version() != VERSION {
+    if from.version() != version {
         return None;
     }
-    let items = list(&mut from, index)?;
+    let items = list(&mut from, element)?;
     from.read_end_marker()?;
-    Some(items.into_iter().flatten().collect())
+    Some(items)
 }
 
 fn index(from: &mut ModuleReader<'_, '_>) -> Option<Vec<RdbItem>> {
@@ -73,21 +97,27 @@ fn index(from: &mut ModuleReader<'_, '_>) -> Option<Vec<RdbItem>> {
     if has(HAS_STOP_WORDS) {
         words.extend(counted("STOPWORDS", list(from, |from| from.read_string().map(Vec::from))?));
     }
-    if has(HAS_SYNONYMS) {
-        list(from, |from| text(from).and_then(|_word| list(from, text)))?;
-    }
+    let synonyms = if has(HAS_SYNONYMS) { list(from, synonym)?.concat() } else { Vec::new() };
     let _lifetime = from.read_unsigned()?;
     let aliases = list(from, text)?.into_iter().collect();
     let lost = those_set([
-        ("the synonyms", has(HAS_SYNONYMS)),
         ("the option TEMPORARY", has(IS_TEMPORARY)),
         ("the option PHONETIC", fields.iter().any(field::Field::is_phonetic)),
     ]);
     let lost = lost.map(|part| UnsupportedRdbData::PartOfIndex { index: name.clone(), part });
     let mut items: Vec<RdbItem> = lost.map(RdbItem::Unsupported).collect();
     words.extend(field::schema_arguments(fields));
-    items.push(RdbItem::Index(IndexEntry { name, aliases, words }));
+    items.push(RdbItem::Index(IndexEntry { name, aliases, words, synonyms }));
     Some(items)
+}
+
+/// Reads a term and the ids of its synonym groups.
+fn synonym(from: &mut ModuleReader<'_, '_>) -> Option<Vec<SynonymPair>> {
+    let term = text(from)?;
+    list(from, |from| {
+        from.reserve_memory(term.len())?;
+        Some([term.clone(), text(from)?])
+    })
 }
 
 /// Reads the options that select which keys are indexed and determine their language and score.
