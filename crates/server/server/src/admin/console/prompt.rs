@@ -60,7 +60,7 @@ pub async fn run(
     let replies =
         connection::execute_commands(&server, &browser, login, &[command], effect).await?;
     // Search commands query all shards, so their results are not limited to this node.
-    let is_of_node = spec.is_about_all_keys && !spec.categories.intersects(Categories::SEARCH);
+    let is_of_node = spec.is_about_all_keys && !spec.uses_search_indexes();
     let is_of_node = is_of_node && server.data.is_sharded();
     Ok(Json(json!({ "reply": replies.first().map(typed), "is_of_node": is_of_node })))
 }
@@ -97,9 +97,9 @@ fn effect(spec: &CommandSpec, words: &[Vec<u8>]) -> Result<CommandAccessKind, &'
         Err(ADMINISTERS)
     } else if is_in(Categories::TRANSACTION.with(Categories::CONNECTION)) {
         Err(HAS_STATE)
-    } else if is_in(Categories::SEARCH) && may_remove_keys {
+    } else if spec.uses_search_indexes() && may_remove_keys {
         Err(DROPS_KEYS)
-    } else if spec.key_specs.is_empty() && !is_in(Categories::SEARCH) {
+    } else if spec.key_specs.is_empty() && !spec.uses_search_indexes() {
         Err(ADMINISTERS)
     } else if spec.flags.contains(Flags::READONLY) {
         Ok(CommandAccessKind::Reads)
