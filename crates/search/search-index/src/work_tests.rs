@@ -125,3 +125,27 @@ fn a_sort_in_steps_is_stable() {
     budget::sort_within_budget(&mut items, 1000, &host, &|one, other| one.0.cmp(&other.0)).unwrap();
     assert!(items.is_sorted());
 }
+
+#[test]
+fn the_work_for_a_page_does_not_depend_on_the_size_of_the_index() {
+    let content = |text: String| KeyContent::Hash(vec![(b"t".to_vec(), text.into_bytes())]);
+    let host = Counter { content: content("word".to_owned()), spent: Cell::default() };
+    let schema = Arc::new(Schema::parse(words("SCHEMA t TEXT").args()).unwrap());
+    let mut index = Index::new(Arc::clone(&schema), &SavedGraphs::new());
+    for (key, text) in [(b"a", repeated(3000, "word# ")), (b"b", "word".to_owned())] {
+        let stored =
+            StoredDocument { content: Some(content(text)), order: 0, deadline: None, slot: 0 };
+        index.update_document(key, Some(stored), &host).unwrap();
+    }
+    for (query, count) in [("word", 1), ("word1", 0), ("wor*", 1), ("word1*", 0), ("-word1*", 1)] {
+        let defaults = SearchDefaults::UNLIMITED;
+        let request =
+            ParsedSearch::parse_aggregate(&schema, words(query).args(), defaults, &host).unwrap();
+        host.spent.take();
+        let rows =
+            index.load_rows(&request, &[b"b".as_slice()], SlotCoverage::Whole, &host).unwrap();
+        assert_eq!(rows.len(), count, "{query}");
+        assert!(rows.iter().all(|row| row.key == b"b"), "{query}");
+        assert!(host.spent.get().0 < 500, "{query}: {:?}", host.spent);
+    }
+}

@@ -7,6 +7,7 @@ mod groups;
 mod nearest;
 mod proximity;
 mod ranges;
+mod recheck;
 mod rows;
 mod score;
 mod select;

@@ -18,7 +18,7 @@ use roaring::RoaringBitmap;
 
 use super::groups::Grouping;
 use super::score::DocumentScorer;
-use super::select::Matches;
+use super::select::{Matches, Scoring};
 use super::{ITEMS_PER_WORK_UNIT, Reader, nearest};
 use crate::columns::{self, DocumentMetadata, METADATA_COLUMN};
 use crate::error::{IndexError, Result};
@@ -95,7 +95,8 @@ impl Index {
         host.check()?;
         let reader = Reader { index: self, host, part, max_terms: request.expansion.max_terms };
         let among = self.filter_by_slots(reader.find_documents(keys)?, part)?;
-        let matches = reader.find_matches(&request.query.filter, &among)?;
+        let documents = reader.recheck_page(&request.query.filter, &among)?;
+        let matches = Matches { documents, scoring: Scoring::Nothing };
         let scores = DocumentScorer::new(reader, request.scorer);
         let run = Run { reader, request, matches, scores, distances: BTreeMap::new() };
         run.load(&run.matches.documents)
