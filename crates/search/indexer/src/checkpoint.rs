@@ -30,6 +30,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use crate::changes::ChangeRouter;
 use crate::error::Result;
 use crate::live::{CheckpointCaptureOutcome, IndexCheckpoint, LiveIndex};
+use crate::storage::Storage;
 
 /// A new checkpoint is due once the log has grown by this many bytes since the last one.
 const MAX_DISTANCE: u64 = 32 << 20;
@@ -68,7 +69,7 @@ pub(crate) struct CheckpointStore {
     bookmark: Option<Bookmark>,
     /// The segments that the checkpoint refers to, held so that their files are not deleted.
     segments: Vec<Arc<Segment>>,
-    /// The version of the [`Storage`](crate::storage::Storage) when the checkpoint was written.
+    /// The version of the [`Storage`] when the checkpoint was written.
     version: u64,
     /// The timestamp of the loaded checkpoint, kept until the store's clock is set and can be
     /// compared with it.
@@ -155,13 +156,15 @@ impl CheckpointStore {
         version != self.version || self.bookmark.as_ref().is_some_and(is_far)
     }
 
-    /// Writes a checkpoint, unless an index cannot be saved now.
+    /// Writes a checkpoint, unless an index cannot be saved now or the disk is nearly full. The
+    /// previous checkpoint then remains valid.
     pub fn write(
         &mut self,
         version: u64,
         all: &[Arc<LiveIndex>],
         changes: &ChangeRouter,
         data: &Data,
+        storage: &Storage,
     ) -> Result<()> {
         let bookmark = self.store.bookmark();
         changes.deliver_changes(data)?;
@@ -180,6 +183,10 @@ impl CheckpointStore {
         if indexes.is_empty() {
             self.remove();
         } else {
+            let size: usize = indexes.iter().map(Message::encoded_len).sum();
+            if storage.check_free_space(self.store.disk_and_log_folder().1, size).is_err() {
+                return Ok(());
+            }
             segments.iter().try_for_each(|segment| segment.sync())?;
             let time = self.store.now().0.max(self.unchecked_time.unwrap_or(0));
             let mut bytes =

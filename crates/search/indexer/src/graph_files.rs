@@ -43,17 +43,20 @@ impl GraphFiles {
     }
 
     /// Streams an index's graphs to a file, because a server near its memory limit has no room for
-    /// a serialized copy. `serialize` writes the graph of one of the `fields`.
+    /// a serialized copy. `serialize` writes the graph of one of the `fields`. `check_space`
+    /// must approve each write, given its directory and size.
     pub fn write<'f>(
         &self,
         name: &[u8],
         fields: impl Iterator<Item = (FieldNumber, &'f [u8])>,
         serialize: impl Fn(FieldNumber, &mut dyn Write) -> io::Result<()>,
+        check_space: impl Fn(&Path, usize) -> io::Result<()>,
     ) -> io::Result<()> {
         fs::create_dir_all(&self.folder)?;
         let new = self.folder.join("new");
         let write = || {
-            let mut file = BufWriter::new(fs::File::create(&new)?);
+            let check = |bytes: usize| check_space(&self.folder, bytes);
+            let mut file = BufWriter::new(CheckedFile { file: fs::File::create(&new)?, check });
             for (number, field) in fields {
                 write_part(&mut file, |file| file.write_all(field))?;
                 write_part(&mut file, |file| serialize(number, file))?;
@@ -77,6 +80,29 @@ impl GraphFiles {
     }
 }
 
+/// A file that passes the size of each write to `check`, which may refuse it.
+struct CheckedFile<C> {
+    file: fs::File,
+    check: C,
+}
+
+impl<C: Fn(usize) -> io::Result<()>> Write for CheckedFile<C> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        (self.check)(bytes.len())?;
+        self.file.write(bytes)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.file.flush()
+    }
+}
+
+impl<C> Seek for CheckedFile<C> {
+    fn seek(&mut self, position: SeekFrom) -> io::Result<u64> {
+        self.file.seek(position)
+    }
+}
+
 /// Calls `write`, and prefixes its output with the output's length.
 fn write_part<F: Write + Seek>(
     file: &mut F,
@@ -89,4 +115,28 @@ fn write_part<F: Write + Seek>(
     file.seek(SeekFrom::Start(header))?;
     file.write_all(&length.to_le_bytes())?;
     file.seek(SeekFrom::End(0)).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_graph_that_does_not_fit_leaves_only_the_previous_file() {
+        let directory = std::env::temp_dir().join(format!("graph-files-{}", std::process::id()));
+        let files = GraphFiles::in_directory(&directory);
+        let save = |edges: &[u8]| {
+            files.write(
+                b"i",
+                std::iter::once((0, b"v".as_slice())),
+                |_, file| file.write_all(edges),
+                |_, bytes| if bytes < 100 { Ok(()) } else { Err(io::Error::other("disk full")) },
+            )
+        };
+        save(b"old").unwrap();
+        save(&[0; 100]).unwrap_err();
+        assert_eq!(files.read(b"i")[b"v".as_slice()], b"old");
+        assert_eq!(fs::read_dir(&files.folder).unwrap().count(), 1);
+        fs::remove_dir_all(directory).unwrap();
+    }
 }

@@ -106,7 +106,7 @@ impl Indexer {
         let mut outcome = Ok(());
         if checkpoints.is_due(version) {
             let all = Vec::from_iter(self.indexes.read().values().cloned());
-            outcome = checkpoints.write(version, &all, &self.changes, data);
+            outcome = checkpoints.write(version, &all, &self.changes, data, &self.storage);
             // If the disk is too full to write a new checkpoint, release the segments that the old
             // one refers to. Otherwise, dropping an index would not free any disk space.
             if checkpoints.is_due(version) && folder.is_full() {

@@ -6,6 +6,8 @@
 //!  segments/search-checkpoint   each index's segments, and the log position to replay from
 //! ```
 
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
@@ -52,6 +54,11 @@ impl Storage {
     /// Returns the segment directory, or `None` while saving is disabled.
     pub fn segment_directory(&self) -> Option<&Arc<SegmentDirectory>> {
         (!self.is_persistence_disabled()).then_some(&self.folder)
+    }
+
+    /// Checks that writing `bytes` to `directory` leaves enough disk space for the store.
+    pub fn check_free_space(&self, directory: &Path, bytes: usize) -> io::Result<()> {
+        self.folder.check_free_space(directory, bytes as u64)
     }
 
     pub fn record_change(&self) {

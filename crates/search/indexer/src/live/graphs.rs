@@ -61,9 +61,12 @@ impl LiveIndex {
 
     /// Writes the graphs to the index's graph file.
     pub(crate) fn save_graphs(&self) -> io::Result<()> {
-        self.storage
-            .graphs
-            .write(&self.name, self.graph_fields(), |field, file| self.serialize_graph(field, file))
+        self.storage.graphs.write(
+            &self.name,
+            self.graph_fields(),
+            |field, file| self.serialize_graph(field, file),
+            |directory, bytes| self.storage.check_free_space(directory, bytes),
+        )
     }
 
     /// Returns the serialized graphs, or `None` if the index has none or is not fully built.

@@ -59,15 +59,24 @@ impl SegmentDirectory {
         bytes: u64,
     ) -> io::Result<SegmentFilesGuard> {
         self.disk.create_directory(&self.path)?;
-        if self.available_bytes() <= bytes {
-            return Err(io::Error::new(io::ErrorKind::StorageFull, "disk full"));
-        }
+        self.check_free_space(&self.path, bytes)?;
         loop {
             let name = SegmentName(self.disk.random());
             if self.in_use.lock().insert(name) {
                 return Ok(self.reserve_segment(name));
             }
         }
+    }
+
+    /// Checks that an index may write `bytes` to the existing `directory`.
+    ///
+    /// # Errors
+    /// Fails if this would use the disk space that is reserved for the key-value store.
+    pub fn check_free_space(&self, directory: &Path, bytes: u64) -> io::Result<()> {
+        if self.disk.free_space(directory)?.saturating_sub(LEFT_FREE) <= bytes {
+            return Err(io::Error::new(io::ErrorKind::StorageFull, "disk full"));
+        }
+        Ok(())
     }
 
     /// Returns whether the volume is too full for a typical buffer flush.
