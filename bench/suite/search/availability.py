@@ -37,7 +37,7 @@ def texts(server, client, plan):
         return "HSET", key(number), *corpus.document(number, version).fields(), "added", number
 
     def is_altering():
-        # Our `FT.INFO` would wait for the build.
+        # Our `FT.INFO` would wait briefly, and no searches would be timed in the meantime.
         if server.setup.is_ours:
             return not re.search(r",percent=100\b", client.ask("INFO", "search"))
         info = client.ask("FT.INFO", INDEX)

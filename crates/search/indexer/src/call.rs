@@ -40,6 +40,9 @@ use crate::supervisor::IndexingContext;
 /// Maximum number of times that a search restarts because the store has ended its snapshot, which
 /// happens when space is reclaimed on a full disk.
 const MAX_RESTARTS: usize = 3;
+/// For this long after `FT.ALTER` has started a build, calls that would use an added field wait for
+/// it, so that a small index appears to change at once.
+const ALTER_GRACE: Duration = Duration::from_millis(200);
 
 /// The connection state that a search command needs while it runs on another thread.
 pub struct SearchCall {
@@ -87,6 +90,8 @@ impl SearchCall {
             is_lost: Cell::new(false),
             failed_read: Cell::new(None),
             needed_fields: Cell::new(None),
+            preferred_fields: Cell::new(0),
+            grace_deadline: Cell::new(None),
         })
     }
 }
@@ -119,6 +124,10 @@ pub struct RunningSearch<'c> {
     /// The number of leading schema fields that a query reads, or `None` for a call that concerns
     /// the whole index, such as `FT.INFO`.
     needed_fields: Cell<Option<usize>>,
+    /// The number of leading schema fields that the call uses if they have been indexed.
+    preferred_fields: Cell<usize>,
+    /// Interrupts indexing work while the call is waiting for at most [`ALTER_GRACE`].
+    grace_deadline: Cell<Option<Duration>>,
 }
 
 impl RunningSearch<'_> {
@@ -133,9 +142,15 @@ impl RunningSearch<'_> {
     }
 
     /// Declares this call to be a query that reads only the first `field_count` fields of the
-    /// schema. It then waits neither for graph repairs nor for later fields to be indexed.
+    /// schema. It then does not wait for later fields to be indexed.
     pub fn declare_query(&self, field_count: usize) {
         self.needed_fields.set(Some(field_count));
+    }
+
+    /// Declares that this call uses the first `field_count` fields of the schema if they have been
+    /// indexed. It waits only briefly for those that it does not [need](Self::declare_query).
+    pub fn prefer_fields(&self, field_count: usize) {
+        self.preferred_fields.set(field_count);
     }
 
     /// Removes the time and memory limits. Use this for work that may be aborted only by a shutdown
@@ -152,7 +167,43 @@ impl RunningSearch<'_> {
         definition: &IndexDefinition,
         search: impl Fn(&Index, &dyn SearchHost) -> aryavarth_search_index::Result<R>,
     ) -> Result<R, CommandError> {
-        if let Some(old) = self.usable_predecessor(indexer, definition) {
+        let needed = self.needed_fields.get().unwrap_or(usize::MAX);
+        self.with_fields(indexer, definition, needed, search)
+    }
+
+    /// Like [`with_index`](Self::with_index), for statistics that need no particular field. Also
+    /// passes `describe` the progress of an unfinished `FT.ALTER` as a percentage, or else 100.
+    pub fn describe_index<R>(
+        &self,
+        indexer: &Indexer,
+        definition: &IndexDefinition,
+        describe: impl Fn(&Index, usize) -> aryavarth_search_index::Result<R>,
+    ) -> Result<R, CommandError> {
+        let field_count = definition.schema.fields.len();
+        self.prefer_fields(field_count);
+        let new = self.live(indexer, definition)?;
+        self.with_fields(indexer, definition, 0, |index, _| {
+            let is_old = index.schema().fields.len() < field_count;
+            describe(index, if is_old { new.status().percent.min(99) } else { 100 })
+        })
+    }
+
+    /// Calls `search` on an index that has at least the first `needed` fields of `definition`.
+    fn with_fields<R>(
+        &self,
+        indexer: &Indexer,
+        definition: &IndexDefinition,
+        needed: usize,
+        search: impl Fn(&Index, &dyn SearchHost) -> aryavarth_search_index::Result<R>,
+    ) -> Result<R, CommandError> {
+        let wanted = needed.max(self.preferred_fields.get());
+        let mut old = self.predecessor(indexer, definition);
+        if old.as_ref().is_some_and(|old| old.schema.fields.len() < wanted) {
+            self.build_briefly(&*self.live(indexer, definition)?);
+            old = self.predecessor(indexer, definition);
+        }
+        let is_altering = old.is_some();
+        if let Some(old) = old.filter(|old| needed <= old.schema.fields.len()) {
             match self.search(&old, &search) {
                 Err(
                     IndexerError::TooLarge { .. }
@@ -162,21 +213,36 @@ impl RunningSearch<'_> {
                 outcome => return outcome.map_err(|it| self.explain(it)),
             }
         }
-        self.search(&*self.live(indexer, definition)?, search).map_err(|it| self.explain(it))
+        let live = self.live(indexer, definition)?;
+        let refuse =
+            || command_error(IndexerError::Building { percent: live.status().percent as u64 });
+        let _permit = is_altering
+            .then(|| indexer.build_waiters.try_admit(self.call.sender).ok_or_else(refuse))
+            .transpose()?;
+        self.search(&live, search).map_err(|it| self.explain(it))
     }
 
-    /// Returns the index from before an unfinished `FT.ALTER`, if it has all the fields that this
-    /// call needs. A database that is scanned in a single step switches to the new index at once.
-    fn usable_predecessor(
+    /// Returns the index from before an unfinished `FT.ALTER`. A database that is scanned in a
+    /// single step switches to the new index at once.
+    fn predecessor(
         &self,
         indexer: &Indexer,
         definition: &IndexDefinition,
     ) -> Option<Arc<LiveIndex>> {
-        let needed = self.needed_fields.get()?;
         let (_, old) = indexer.find_predecessor(definition, self.memory_limit())?;
-        (needed <= old.schema.fields.len()
-            && self.keyspace().estimated_len() > KEYS_PER_STEP as u64)
-            .then_some(old)
+        (self.keyspace().estimated_len() > KEYS_PER_STEP as u64).then_some(old)
+    }
+
+    /// Helps to build `new` until it is complete or [`ALTER_GRACE`] has passed. Does nothing if the
+    /// call's timeout might then leave too little time for the search itself.
+    fn build_briefly(&self, new: &LiveIndex) {
+        let end = new.created + ALTER_GRACE;
+        if clock::monotonic_now() < end && self.deadline.is_none_or(|it| it > end + ALTER_GRACE) {
+            self.grace_deadline.set(Some(end));
+            // An error is ignored, because the search that follows reports it if it is affected.
+            run_unmetered(|| drop(new.catch_up_and_lock(self)));
+            self.grace_deadline.set(None);
+        }
     }
 
     /// Returns the keys of all searchable documents. Falls back on scanning the store if the index
@@ -222,9 +288,10 @@ impl RunningSearch<'_> {
         live: &LiveIndex,
         search: impl Fn(&Index, &dyn SearchHost) -> aryavarth_search_index::Result<R>,
     ) -> crate::Result<R> {
-        match self.needed_fields.get() {
-            Some(_) => live.usage.pacer.record_search(self.call.began),
-            None => run_unmetered(|| live.await_graph_repairs(self))?,
+        // No call waits for graph repairs, so even a client that only polls `FT.INFO` would make a
+        // graph grow unless its writers are paced.
+        if self.needed_fields.get().is_some() || live.has_graphs() {
+            live.usage.pacer.record_search(self.call.began);
         }
         let mut restarts = 0;
         loop {
@@ -316,6 +383,9 @@ impl<'c> IndexingContext<'c> for RunningSearch<'c> {
     }
 
     fn check(&self) -> crate::Result<()> {
+        if self.grace_deadline.get().is_some_and(|end| clock::monotonic_now() > end) {
+            return Err(SearchError::Timeout.into());
+        }
         Ok(Documents { running: self, moment: None }.check_time()?)
     }
 

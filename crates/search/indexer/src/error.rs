@@ -9,7 +9,7 @@ pub type Result<T> = std::result::Result<T, IndexerError>;
 
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum IndexerError {
-    /// The request timed out while the index was still being built. A retry may succeed.
+    /// The request could not wait any longer for the index to be built. A retry may succeed.
     #[error("LOADING The index is being built: {percent} % of the keys were read")]
     Building { percent: u64 },
     #[error(

@@ -10,6 +10,7 @@ use aryavarth_keyspace::Data;
 use parking_lot::{Mutex, RwLock};
 
 use crate::IndexDefinition;
+use crate::build_waiters::BuildWaiters;
 use crate::changes::ChangeRouter;
 use crate::checkpoint::CheckpointStore;
 use crate::cursors::Cursors;
@@ -20,6 +21,7 @@ use crate::usage::{IndexResourceUsage, TotalIndexUsage, is_memory_scarce};
 
 pub struct Indexer {
     pub cursors: Cursors,
+    pub(crate) build_waiters: BuildWaiters,
     store: KvStore,
     /// The indexes, keyed by the [id](IndexDefinition::id) of their definition.
     indexes: RwLock<BTreeMap<u128, Arc<LiveIndex>>>,
@@ -38,6 +40,7 @@ impl Indexer {
         let (cursors, indexes, changing, totals, changes, has_started) = Default::default();
         Indexer {
             cursors,
+            build_waiters: BuildWaiters::default(),
             store: store.clone(),
             indexes,
             changing,

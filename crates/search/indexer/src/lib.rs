@@ -31,6 +31,7 @@
 #![allow(missing_docs, reason = "only the server uses this crate")]
 
 mod background;
+mod build_waiters;
 mod call;
 mod changes;
 mod checkpoint;

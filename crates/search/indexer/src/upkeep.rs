@@ -69,8 +69,11 @@ impl IndexMaintenance {
     ) {
         let mut defined = BTreeSet::new();
         let mut predecessors = BTreeSet::new();
+        let mut complete = Vec::new();
         for definition in definitions {
-            indexer.get_or_create_index(definition);
+            if indexer.get_or_create_index(definition).status().percent == 100 {
+                complete.push(definition);
+            }
             defined.insert(definition.id);
             predecessors
                 .extend(indexer.find_predecessor(definition, memory_limit).map(|(id, _)| id));
@@ -101,6 +104,11 @@ impl IndexMaintenance {
             match defined.contains(&id) {
                 true => notes.last_defined = now,
                 false if predecessors.contains(&id) => {}
+                // Remove a replaced index at once. Otherwise, it would answer again, without the
+                // added fields, while its successor is being restored or rebuilt.
+                false if complete.iter().any(|new| index.is_extended_by(new)) => {
+                    dropped.push((Duration::MAX, id));
+                }
                 false => dropped.push((now - notes.last_defined, id)),
             }
             if now - notes.last_retry > RETRY_DELAY {

@@ -57,7 +57,6 @@ pub(crate) struct IndexResourceUsage {
     memory: AtomicUsize,
     buffer: AtomicUsize,
     files: AtomicUsize,
-    indexed_keys: AtomicU64,
     pub pacer: Arc<WritePacer>,
 }
 
@@ -69,7 +68,6 @@ impl IndexResourceUsage {
             memory: 0.into(),
             buffer: 0.into(),
             files: 0.into(),
-            indexed_keys: 0.into(),
             pacer: Arc::default(),
         }
     }
@@ -128,12 +126,6 @@ impl IndexResourceUsage {
     /// Records how long it took to index a key.
     pub fn record_key_indexing_time(&self, time: Duration) {
         self.pacer.record_key_time(time);
-        self.indexed_keys.fetch_add(1, Relaxed);
-    }
-
-    /// Returns how many times a key has been indexed.
-    pub fn indexed_key_count(&self) -> u64 {
-        self.indexed_keys.load(Relaxed)
     }
 
     /// Returns how many pending keys a background step may index while it holds the index lock.

@@ -15,14 +15,18 @@ pub struct IndexInfo(Value);
 
 impl IndexInfo {
     /// Builds the reply for `index`. In a cluster, `counts` covers all shards, whereas the sizes
-    /// describe only the local index.
+    /// describe only the local index. While `percent` is below 100, `index` may still lack fields
+    /// that `FT.ALTER` has added to `schema`.
     pub fn for_index(
         name: &[u8],
+        schema: &Schema,
         index: &Index,
         counts: DocumentCounts,
+        percent: usize,
         protocol: Protocol,
     ) -> IndexInfo {
-        IndexInfo(map(describe(name, (index, counts), 1.0, protocol)))
+        let progress = (percent < 100, percent as f64 / 100.0);
+        IndexInfo(map(describe(name, schema, (index, counts), progress, protocol)))
     }
 
     /// Builds the `FT.INFO` reply for an index that was emptied because it ran out of memory. `why`
@@ -35,7 +39,13 @@ impl IndexInfo {
     ) -> IndexInfo {
         let mut index = Index::new(Arc::clone(schema), &SavedGraphs::new());
         index.record_failure(b"N/A", why);
-        IndexInfo(map(describe(name, (&index, DocumentCounts::default()), 0.0, protocol)))
+        IndexInfo(map(describe(
+            name,
+            schema,
+            (&index, DocumentCounts::default()),
+            (false, 0.0),
+            protocol,
+        )))
     }
 
     pub fn write(&self, reply: &mut Reply<'_>) {
@@ -47,11 +57,11 @@ impl IndexInfo {
 /// scanned.
 fn describe(
     name: &[u8],
+    schema: &Schema,
     (index, counts): (&Index, DocumentCounts),
-    indexed: f64,
+    (is_indexing, indexed): (bool, f64),
     protocol: Protocol,
 ) -> Pairs {
-    let schema = index.schema();
     let summary = index.summary();
     let count = |number: usize| Value::Integer(number as i64);
     let megabytes = |bytes: usize| Value::Double(bytes as f64 / f64::from(1 << 20));
@@ -89,8 +99,7 @@ fn describe(
         ("offsets_per_term_avg", Value::Double(1.0)),
         ("offset_bits_per_record_avg", Value::Double(32.0)),
         ("hash_indexing_failures", count(counts.failed as usize)),
-        // `indexing` is always 0, because the command waits until the index is complete.
-        ("indexing", count(0)),
+        ("indexing", count(usize::from(is_indexing))),
         ("percent_indexed", Value::Double(indexed)),
         (
             "unlinked_vectors",

@@ -414,7 +414,9 @@ fn a_request_needs_every_field_that_it_reads_from_the_index() {
     for (query, options, count) in [
         ("*", "SEARCH RETURN 1 p", 0),
         ("@t:cat", "SEARCH NOCONTENT", 1),
-        ("cat", "SEARCH NOCONTENT", 2),
+        ("cat", "SEARCH NOCONTENT", 0),
+        ("@t|u:cat", "SEARCH NOCONTENT", 2),
+        ("cat", "SEARCH NOCONTENT INFIELDS 1 u", 2),
         ("@t:cat -ismissing(@g)", "SEARCH NOCONTENT", 3),
         ("*", "AGGREGATE LOAD 1 g GROUPBY 1 @g", 3),
         ("*", "SEARCH NOCONTENT SORTBY n", 4),

@@ -7,9 +7,8 @@ use aryavarth_base::clock;
 use aryavarth_query::schema::{FieldKind, FieldNumber};
 use aryavarth_search_index::{SavedGraphs, SerializationStep};
 
-use super::{CHECK_INTERVAL, LiveIndex, Phase, State};
+use super::{LiveIndex, Phase, State};
 use crate::error::Result;
-use crate::supervisor::IndexingContext;
 
 impl LiveIndex {
     /// Performs one step of graph maintenance, and paces writers if the graphs are lagging. The
@@ -31,32 +30,8 @@ impl LiveIndex {
         Ok(())
     }
 
-    /// Works through the current backlog in background steps, which reuse the memory of replaced
-    /// vectors. Calls other than queries do this first, so that monitoring an index does not make
-    /// it grow.
-    pub(crate) fn await_graph_repairs(&self, context: &dyn IndexingContext<'_>) -> Result<()> {
-        if self.graph_fields().next().is_none() {
-            return Ok(());
-        }
-        let mut target = u64::MAX;
-        while self.status().percent == 100 {
-            // Count under the lock, because a running step may return keys to the pending set.
-            let state = self.wait_for(context, || self.state.try_read_for(CHECK_INTERVAL))?;
-            let indexed = self.usage.indexed_key_count();
-            target = target.min(indexed + self.status().pending as u64);
-            drop(state);
-            if indexed >= target {
-                break;
-            }
-            context.check()?;
-            let start = clock::monotonic_now();
-            let state = self.wait_for(context, || self.state.try_write_for(CHECK_INTERVAL))?;
-            // The caller catches up next, which either recovers from an error or reports it.
-            if self.run_locked_step(state, context, true, start).is_err() {
-                break;
-            }
-        }
-        Ok(())
+    pub(crate) fn has_graphs(&self) -> bool {
+        self.graph_fields().next().is_some()
     }
 
     /// Writes the graphs to the index's graph file.

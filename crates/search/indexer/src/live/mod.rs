@@ -60,6 +60,8 @@ pub struct LiveIndex {
     pub(crate) name: Vec<u8>,
     pub(crate) schema: Arc<Schema>,
     pub(crate) usage: IndexResourceUsage,
+    /// When the index was created, on the monotonic clock.
+    pub(crate) created: Duration,
     /// The `FT.CREATE` arguments that define the index.
     words: OwnedRequest,
     inbox: IndexInbox,
@@ -156,6 +158,7 @@ impl LiveIndex {
         LiveIndex {
             name,
             schema,
+            created: clock::monotonic_now(),
             words,
             inbox,
             changes,

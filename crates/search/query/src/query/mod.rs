@@ -23,6 +23,8 @@ use crate::text::Language;
 #[derive(Debug)]
 pub struct Query {
     pub filter: Node,
+    /// The highest number of any field that the query text or `INFIELDS` refers to by name.
+    pub(crate) last_named_field: Option<FieldNumber>,
     pub nearest: Option<KnnQuery>,
     /// The `VECTOR_RANGE` conditions whose distance is included in the results, each with its
     /// property name.
@@ -119,15 +121,18 @@ impl Query {
 impl Node {
     pub const NOTHING: Node = Node::Or(Vec::new());
 
-    /// Returns the highest number of any field that this condition searches.
-    pub(crate) fn last_field(&self) -> Option<FieldNumber> {
+    /// Returns the highest number of any field that this condition searches. Words and tags count
+    /// only if `includes_terms` is set.
+    pub(crate) fn last_field(&self, includes_terms: bool) -> Option<FieldNumber> {
         match self {
             Node::All => None,
             Node::And(nodes, _) | Node::Or(nodes) => {
-                nodes.iter().filter_map(Node::last_field).max()
+                nodes.iter().filter_map(|node| node.last_field(includes_terms)).max()
             }
-            Node::Not(node) | Node::Optional(node) | Node::Weighted(_, node) => node.last_field(),
-            Node::Term(fields, _) => fields.iter().copied().max(),
+            Node::Not(node) | Node::Optional(node) | Node::Weighted(_, node) => {
+                node.last_field(includes_terms)
+            }
+            Node::Term(fields, _) => fields.iter().copied().max().filter(|_| includes_terms),
             Node::Range(field, _) | Node::Circle(field, ..) | Node::Missing(field) => Some(*field),
             Node::Similar(to) => Some(to.field),
         }

@@ -46,6 +46,7 @@ pub(super) struct Parser<'a> {
     depth: usize,
     terms: usize,
     bytes: usize,
+    last_named_field: Option<FieldNumber>,
 }
 
 impl Query {
@@ -67,6 +68,7 @@ impl Query {
             depth: 0,
             terms: 0,
             bytes: 0,
+            last_named_field: options.fields.iter().flatten().copied().max(),
         };
         let scope = parser.scope(0..schema.fields.len());
         let filter = if parser.peek().is_some() { parser.expression(&scope)? } else { None };
@@ -82,6 +84,7 @@ impl Query {
             nearest,
             ranges: parser.ranges,
             synonym_groups: parser.synonym_groups,
+            last_named_field: parser.last_named_field,
         })
     }
 }
@@ -289,7 +292,10 @@ impl Parser<'_> {
                 "Unknown field at offset {offset} near {}",
                 sanitize_for_error(&name)
             ))),
-            found => Ok(found),
+            found => {
+                self.last_named_field = self.last_named_field.max(found);
+                Ok(found)
+            }
         }
     }
 

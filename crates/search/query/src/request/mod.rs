@@ -166,7 +166,7 @@ impl ParsedSearch {
     }
 
     /// Returns how many of the schema's fields, counted from the first, an index must contain to
-    /// answer this request.
+    /// answer this request. Words without a field name search whichever text fields it has.
     pub fn needed_field_count(&self) -> usize {
         let sort = match &self.kind {
             SearchKind::Search(listing) => listing.sort.as_ref().map(|(origin, _)| origin),
@@ -186,7 +186,14 @@ impl ParsedSearch {
             | ValueOrigin::Nearest => None,
         });
         let nearest = self.query.nearest.as_ref().map(|nearest| nearest.to.field);
-        values.chain(nearest).chain(self.query.filter.last_field()).max().map_or(0, |last| last + 1)
+        let filtered = self.query.filter.last_field(false).max(self.query.last_named_field);
+        values.chain(nearest).chain(filtered).max().map_or(0, |last| last + 1)
+    }
+
+    /// Returns how many of the schema's fields, counted from the first, the query searches in an
+    /// index that has them all.
+    pub fn searched_field_count(&self) -> usize {
+        self.query.filter.last_field(true).map_or(0, |last| last + 1)
     }
 
     /// Merges [partial results](SlotCoverage::Slots), which together must cover each slot exactly

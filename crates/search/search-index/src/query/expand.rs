@@ -155,7 +155,7 @@ impl Index {
 
 impl<'r> Reader<'r> {
     /// Calls `found` for each term that matches `pattern`, with its layer index, its postings and
-    /// the weight of its field.
+    /// the weight of its field. Fields that the index does not have are skipped.
     pub(super) fn expand_pattern(
         self,
         fields: &[FieldNumber],
@@ -168,7 +168,7 @@ impl<'r> Reader<'r> {
         let is_word =
             matches!(pattern, Pattern::Exact(_) | Pattern::Stemmed { .. } | Pattern::AnyOf(_));
         let matches = pattern.matcher();
-        for &field in fields {
+        for &field in fields.iter().filter(|field| **field < index.schema().fields.len()) {
             let weight = index.schema().fields[field].weight();
             // If the number of terms is limited, keep the lexicographically smallest terms that
             // occur in live documents. This makes the result independent of how documents are

@@ -3,7 +3,7 @@
 use aryavarth_postings::Postings;
 use aryavarth_query::budget::BYTES_PER_WORK_UNIT;
 use aryavarth_query::query::{Node, Pattern, ProximityConstraint};
-use aryavarth_query::schema::FieldNumber;
+use aryavarth_query::schema::{Field, FieldNumber};
 use roaring::{MultiOps, RoaringBitmap};
 
 use super::collector::Collector;
@@ -141,7 +141,9 @@ impl<'r> Reader<'r> {
         pattern: &'r Pattern,
         among: &RoaringBitmap,
     ) -> Result<Matches<'r>> {
-        let is_text = fields.iter().any(|field| self.index.schema().fields[*field].is_text());
+        // A word without a field name may cover text fields that `FT.ALTER` is still adding.
+        let known = &self.index.schema().fields;
+        let is_text = fields.iter().any(|field| known.get(*field).is_none_or(Field::is_text));
         let mut found = Vec::from_iter(self.index.layers().iter_oldest_first().map(Collector::new));
         let mut terms = vec![Vec::new(); found.len()];
         self.expand_pattern(fields, pattern, |layer, postings, weight| {

@@ -178,6 +178,7 @@ impl SearchRequest {
         let request = contain_panic("query", parse)?.map_err(command_error)?;
         let running = running.with_timeout(request.timeout);
         running.declare_query(request.needed_field_count());
+        running.prefer_fields(request.searched_field_count());
         Ok((request, running))
     }
 

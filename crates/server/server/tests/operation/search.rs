@@ -67,6 +67,14 @@ fn replaced_vectors_do_not_double_the_memory() {
     };
     let before = megabytes(client);
     run_pipeline(client, (0..1700).map(&mut vector_write));
+    // Leave the keys to the background thread, because `FT.INFO` does not wait for graph repairs.
+    // The backlog is sampled repeatedly, because it omits the keys of a step that is in progress.
+    eventually("keys are pending", || {
+        (0..10).all(|_| {
+            std::thread::sleep(std::time::Duration::from_millis(10));
+            first_index_stat(client, "pending") == 0
+        })
+    });
     assert!(megabytes(client) < before * 1.1);
 }
 
@@ -83,14 +91,23 @@ fn the_old_index_answers_until_an_added_field_is_indexed() {
     run_pipeline(client, (0..1000).map(|key| format!("HSET {key} g old t {text}")));
     run(client, "FT.CREATE i SCHEMA g TAG title TEXT");
     count(client, "@g:{old}", 1000);
-    for line in ["FT.ALTER i SCHEMA ADD t TEXT", "HSET 1 g new", "DEL 2", "FT.TAGVALS i g"] {
+    for line in ["FT.ALTER i SCHEMA ADD t TEXT", "HSET 1 g new title w7", "DEL 2", "FT.TAGVALS i g"]
+    {
         run(client, line);
     }
     count(client, "@g:{old}", 998);
     assert!(first_index_stat(client, "percent") < 100);
-    // A word without a field name also searches the new field, so it needs the new index.
+    count(client, "w7", 1);
+    let info = |client: &mut Connection| format!("{:?}", run_command(client, "FT.INFO i"));
+    let during = info(client);
+    for part in [r#""indexing"), Integer(1)"#, r#""num_docs"), Integer(999)"#, r#"Simple("t")"#] {
+        assert!(during.contains(part), "{during}");
+    }
+    // A query that names the new field waits for the build, after which all words search it.
+    count(client, "@t:w7", 999);
     count(client, "w7", 999);
     count(client, "@g:{old}", 998);
+    assert!(info(client).contains(r#""indexing"), Integer(0)"#));
 }
 
 #[test]

@@ -175,22 +175,37 @@ fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 fn describe(search: &SearchRequest, server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
     let SearchRequest { definition, words, .. } = search;
     let running = search.begin(server)?;
-    let add = |sum: DocumentCounts, part: &Value| match part.elements() {
-        [Value::Integer(indexed), Value::Integer(failed)] => Ok(DocumentCounts {
-            indexed: sum.indexed + *indexed as u64,
-            failed: sum.failed + *failed as u64,
-        }),
-        _ => Err(MALFORMED),
-    };
     let parts = query_all_shards(server, search, words.args(), &running.post_processing_host())?;
-    let counts =
-        parts.map(|parts| parts.iter().try_fold(DocumentCounts::default(), add)).transpose()?;
-    let info = running.with_index(&server.search, definition, |index, _| {
-        let counts = counts.map_or_else(|| index.document_counts(SlotCoverage::Whole), Ok)?;
-        Ok(IndexInfo::for_index(&definition.name, index, counts, reply.protocol()))
+    let total = parts.map(|parts| sum_counts(&parts).ok_or(MALFORMED)).transpose()?;
+    let info = running.describe_index(&server.search, definition, |index, local_percent| {
+        let (counts, percent) = match total {
+            Some(total) => total,
+            None => (index.document_counts(SlotCoverage::Whole)?, local_percent),
+        };
+        let IndexDefinition { name, schema, .. } = &**definition;
+        Ok(IndexInfo::for_index(name, schema, index, counts, percent, reply.protocol()))
     })?;
     info.write(reply);
     Ok(())
+}
+
+/// Returns the total document counts of all shards, and the lowest progress of their builds as a
+/// percentage. A node reports its progress only during an unfinished `FT.ALTER`.
+fn sum_counts(parts: &[Value]) -> Option<(DocumentCounts, usize)> {
+    let mut counts = DocumentCounts::default();
+    let mut lowest = 100_usize;
+    for part in parts {
+        let [Value::Integer(indexed), Value::Integer(failed), progress @ ..] = part.elements()
+        else {
+            return None;
+        };
+        counts.indexed += *indexed as u64;
+        counts.failed += *failed as u64;
+        if let [Value::Integer(percent)] = progress {
+            lowest = lowest.min(*percent as usize);
+        }
+    }
+    Some((counts, lowest))
 }
 
 /// `FT.TAGVALS index field`
@@ -292,11 +307,15 @@ fn part(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
                 }
                 let running = search.begin(server)?.with_shards(queues);
                 if operation == IndexOperation::Info {
-                    let counts = running
-                        .with_index(indexer, definition, |index, _| index.document_counts(part))?;
-                    reply.array_header(2);
+                    let (counts, percent) =
+                        running.describe_index(indexer, definition, |index, percent| {
+                            Ok((index.document_counts(part)?, percent))
+                        })?;
+                    let progress = (percent < 100).then_some(percent as u64);
+                    reply.array_header(2 + usize::from(progress.is_some()));
                     [counts.indexed, counts.failed]
                         .into_iter()
+                        .chain(progress)
                         .for_each(|it| reply.integer(it as i64));
                 } else if operation == IndexOperation::SpellCheck {
                     let check =

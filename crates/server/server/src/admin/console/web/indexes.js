@@ -30,8 +30,8 @@ function parseInfo(reply) {
   if (reply.error) return reply;
   const info = record(reply);
   const [definition, errors] = [record(info.index_definition), record(info["Index Errors"])];
-  // FT.INFO waits for an index that is being built, so an incomplete one lacks memory.
-  if (Number(info.percent_indexed) < 1) return { error: errors["last indexing error"] };
+  // An incomplete index that is not being built lacks memory.
+  if (Number(info.percent_indexed) < 1 && !Number(info.indexing)) return { error: errors["last indexing error"] };
   return {
     type: definition.key_type, prefixes: definition.prefixes, filter: definition.filter, fields: info.attributes.map(parseField),
     documents: info.num_docs, failures: info.hash_indexing_failures, memory: info.total_index_memory_sz_mb * 2 ** 20,
