@@ -312,7 +312,7 @@ mod tests {
     fn a_manifest_round_trips() {
         let compressed = Manifest { has_compression: true, ..sample() };
         for manifest in [sample(), with_keyspace(), with_removed_range(), compressed] {
-            assert_eq!(manifest.encode()[8..12], [10, 0, manifest.has_compression.into(), 0]);
+            assert_eq!(manifest.encode()[8..12], [11, 0, manifest.has_compression.into(), 0]);
             assert_eq!(Manifest::decode(&manifest.encode(), Path::new("m")).unwrap(), manifest);
         }
     }
