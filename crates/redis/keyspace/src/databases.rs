@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use aryavarth::{EntryRef, Keyspace, KeyspaceNumber, KvStore, WriteBatch, WriteEffect};
 use aryavarth_topology::{CLUSTERED_DATABASES, Database, ELEMENTS, is_staged};
 use aryavarth_types::elements::{CollectionId, CollectionPart, encode_owner};
+use parking_lot::Mutex;
 
 const MISPLACED: &str = "an application has changed the keyspaces of this store: export the keys, \
                          and import them into a new node";
@@ -36,6 +37,8 @@ pub struct Databases {
     keyspaces: Box<[Keyspace]>,
     /// Maps each database number to an index into `keyspaces`.
     places: Box<[AtomicU16]>,
+    /// Number of swaps so far. The lock is held while `places` changes.
+    swaps: Mutex<u64>,
     /// The staging keyspace of each database, used while the dataset is being replaced.
     staged: Box<[OnceLock<Keyspace>]>,
     /// The keyspace that holds the elements of large collections, shared by all databases.
@@ -130,7 +133,9 @@ impl Databases {
         let kind = Keyspace::ordered();
         let elements = store.keyspace_with_number(ELEMENTS.number, ELEMENTS.name, kind)?;
         let staged = keyspaces.iter().map(|_| OnceLock::new()).collect();
-        let databases = Databases { keyspaces: keyspaces.into(), places, staged, elements, count };
+        let swaps = Mutex::new(0);
+        let databases =
+            Databases { keyspaces: keyspaces.into(), places, swaps, staged, elements, count };
         for database in staged_with_keys(store) {
             databases.open_staging_keyspace(store, database)?;
             databases.open_staging_keyspace(store, Database::FIRST)?;
@@ -211,6 +216,12 @@ impl Databases {
         self.all().find(|database| self.keyspace(*database).number() == number)
     }
 
+    /// Returns the number of swaps so far. If two calls return the same number, every database kept
+    /// its keyspace between them.
+    pub fn swap_count(&self) -> u64 {
+        *self.swaps.lock()
+    }
+
     /// Swaps the contents of two databases. The caller must have locked all keys.
     ///
     /// # Errors
@@ -221,6 +232,8 @@ impl Databases {
         }
         store.swap_keyspaces(&one.keyspace_name(), &other.keyspace_name())?;
         let [one, other] = [one, other].map(|database| &self.places[usize::from(database.0)]);
+        let mut swaps = self.swaps.lock();
+        *swaps += 1;
         let place = one.load(Ordering::Acquire);
         one.store(other.swap(place, Ordering::AcqRel), Ordering::Release);
         Ok(())

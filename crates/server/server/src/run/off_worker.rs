@@ -218,6 +218,7 @@ impl<'e, U: OffloadedRequest> Execution<'e, U> {
                 return Ok(());
             }
         }
+        let swaps = server.data.databases().swap_count();
         let snapshot = self.take_snapshot(&plan.isolation)?;
 
         let start = reply.savepoint();
@@ -233,8 +234,10 @@ impl<'e, U: OffloadedRequest> Execution<'e, U> {
         };
         let (mut result, mut finished) = run_body(snapshot.clone(), lock.is_some(), reply);
         // A snapshot is invalidated if it lives too long under heavy writes, or if the disk is
-        // full.
-        let has_ended = snapshot.is_some_and(|it| it.is_invalidated());
+        // full. It is also unusable after `SWAPDB`, because it does not record which keyspace
+        // belonged to which database.
+        let was_swapped = lock.is_none() && server.data.databases().swap_count() != swaps;
+        let has_ended = snapshot.is_some_and(|it| was_swapped || it.is_invalidated());
         let is_isolated = !matches!(plan.isolation, Isolation::None);
         if is_isolated && (has_ended || lock.is_none() && finished.has_writes()) {
             if detached.reads_from_follower() {

@@ -35,6 +35,7 @@ mod search_memory;
 mod service;
 mod settings;
 mod shutdown;
+mod snapshot_transactions;
 mod sockets;
 mod tls;
 mod transient;

@@ -37,6 +37,9 @@ struct LongTransaction {
     transaction: Transaction,
     resolver: Resolver,
     watched: (WatchedKeys, WatchFlag),
+    /// Whether the client may cache the keys that it reads. It then cannot use a snapshot, because
+    /// a write between the snapshot and the registration of a key would send no invalidation.
+    caches_keys: bool,
     /// The session state that the connection has lent to this transaction, or `None` once it has
     /// been given back.
     loan: Option<SharedSessionHandle>,
@@ -90,9 +93,10 @@ pub(super) fn offload_transaction(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let watched = cx.session.take_watched_keys();
+    let caches_keys = cx.session.tracking_mode().is_some() && !transaction.keys().is_empty();
     let loan = Some(cx.session.share_state());
     let server = Arc::downgrade(cx.server());
-    let long = LongTransaction { transaction, resolver, watched, loan, server };
+    let long = LongTransaction { transaction, resolver, watched, caches_keys, loan, server };
     off_worker::offload_request(cx, long, reply)
 }
 
@@ -115,6 +119,7 @@ impl OffloadedRequest for LongTransaction {
         let scope = if uses_any_key { LockScope::Shard } else { LockScope::Keys };
         // A sharded cluster has no shard to take a snapshot of unless the transaction names a key.
         let needs_no_lock = self.watched.0.is_empty()
+            && !self.caches_keys
             && reads_one_snapshot(&self.transaction)
             && !(data.is_sharded() && self.keys().is_empty());
         let isolation = match needs_no_lock {
