@@ -16,7 +16,7 @@ use aryavarth_keyspace::error::{
 use aryavarth_keyspace::handles::access::ReadClock;
 use aryavarth_keyspace::handles::all_keys::LeaderShards;
 use aryavarth_keyspace::memory::MemoryMeter;
-use aryavarth_keyspace::read_allowance::BLOCKS_WRITERS_TEXT;
+use aryavarth_keyspace::read_allowance::{BLOCKS_WRITERS_TEXT, ReadKind};
 use aryavarth_keyspace::write_lock::acquire_apply_lock;
 use aryavarth_keyspace::{ClientFlags, Data, RequestOrigin};
 use aryavarth_query::{
@@ -279,6 +279,11 @@ impl RunningSearch<'_> {
         }
     }
 
+    /// Runs `update`, whose memory and CPU time belong to the index rather than to this search.
+    fn await_index<R>(&self, update: impl FnOnce() -> R) -> R {
+        self.call.client.read_allowance.charge(ReadKind::IndexWait, || run_unmetered(update))
+    }
+
     fn explain(&self, error: IndexerError) -> CommandError {
         if self.is_lost.get() { LEADERSHIP_LOST } else { command_error(error) }
     }
@@ -295,7 +300,7 @@ impl RunningSearch<'_> {
         }
         let mut restarts = 0;
         loop {
-            let reading = run_unmetered(|| live.catch_up_and_lock(self))?;
+            let reading = self.await_index(|| live.catch_up_and_lock(self))?;
             let host = Documents { running: self, moment: Some((&reading.moment, live)) };
             let name = live.name.escape_ascii();
             let found =

@@ -11,6 +11,7 @@ use aryavarth_keyspace::error::{
 use aryavarth_keyspace::handles::context::{CommandMode, Visibility};
 use aryavarth_keyspace::handles::copies::{ITEM_MEMORY_OVERHEAD, argument_copy_bytes};
 use aryavarth_keyspace::handles::work::{MAX_ARGUMENTS_ON_WORKER, exceeds_worker_limits};
+use aryavarth_keyspace::read_allowance::ReadKind;
 use aryavarth_resp::{Args, Reply, ReplySavepoint, is_single_reply};
 
 use super::{ResolvedCommand, audit, long_commands, observers};
@@ -243,14 +244,16 @@ impl ServerContext<'_, '_> {
     /// then delete many keys, and `busy-reply-threshold` already governs those.
     #[cold]
     fn run_reading_part(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+        let is_search = self.spec.uses_search_indexes();
         let is_charged = self.spec.flags.contains(Flags::READONLY)
-            && (!self.turn.runs_script || self.spec.uses_search_indexes())
+            && (!self.turn.runs_script || is_search)
             && self.data_context().work_budget().is_cancellable();
         if !is_charged {
             return self.run(args, reply);
         }
         let client = Arc::clone(self.session.caller_context().flags);
-        client.read_allowance.charge(|| {
+        let kind = if is_search { ReadKind::Search } else { ReadKind::Other };
+        client.read_allowance.charge(kind, || {
             self.data_context().work_budget().check_client_alive()?;
             self.run(args, reply)
         })

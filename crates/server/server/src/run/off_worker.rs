@@ -32,6 +32,7 @@ use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_keyspace::write_lock::{WriteLock, acquire_apply_lock};
+use aryavarth_os::process::thread_user_time;
 use aryavarth_resp::Reply;
 use aryavarth_types::elements::CollectionId;
 use aryavarth_write_path::{LockedKeySet, QueueId, QueueIds};
@@ -229,7 +230,10 @@ impl<'e, U: OffloadedRequest> Execution<'e, U> {
                 cx.turn.unit.set_catalog(catalog.as_ref().map(|it| Arc::clone(it.catalog())));
                 let Some(contention) = contention else { return unit.run(cx, reply) };
                 let client = Arc::clone(cx.session.caller_context().flags);
-                client.read_allowance.enforce(contention, || unit.run(cx, reply))
+                let threshold = server.config.hot_settings().busy_reply_threshold();
+                client
+                    .read_allowance
+                    .enforce(contention, thread_user_time, threshold, || unit.run(cx, reply))
             })
         };
         let (mut result, mut finished) = run_body(snapshot.clone(), lock.is_some(), reply);

@@ -268,7 +268,7 @@ fn slow_reads_in_a_transaction_or_script_give_way_to_writers() {
         // A single search takes no lock, so it runs until its own timeout.
         (vec![vec!["MULTI"], search("800"), vec!["EXEC"]], "Timeout"),
         (vec![vec!["MULTI"], vec!["SET", "undone", "1"], search("0"), vec!["EXEC"]], aborted),
-        (vec![vec!["MULTI"], vec!["EVAL_RO", "while true do end", "0"], vec!["EXEC"]], aborted),
+        (vec![vec!["MULTI"], vec!["EVAL_RO", script, "0"], vec!["EXEC"]], aborted),
         (vec![vec!["EVAL", script, "0"]], aborted),
     ];
     for (requests, error) in cases {
