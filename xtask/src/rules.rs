@@ -137,6 +137,7 @@ const OTHER_HASHER_USERS: &[&str] = &[
     "crates/engine/src/compaction/sample/secrets.rs",
     "crates/engine/src/log/record_cache.rs",
     "crates/redis/write-path/src/elements.rs",
+    "crates/search/indexer/src/pacing.rs",
     "crates/server/server/src/fuzzing/script.rs",
     // Redis defines the function.
     "crates/redis/types/src/bloom/layer.rs",
@@ -160,12 +161,10 @@ const OTHER_HASHER_USERS: &[&str] = &[
     "crates/search/indexer/src/graph_files.rs",
     "crates/search/indexer/src/live/advance.rs",
     "crates/search/indexer/src/live/recovery.rs",
-    "crates/search/query/src/definition.rs",
     "crates/search/search-index/src/index/insert.rs",
     "crates/search/vectors/src/graph/saved.rs",
     "crates/search/vectors/src/index.rs",
     "crates/server/server/src/cluster_wide/compare.rs",
-    "crates/server/server/src/cluster_wide/revocation.rs",
     "crates/server/server/src/proxy/keyspace/scan.rs",
     "crates/tools/diagnostics/src/known_files/mod.rs",
 ];

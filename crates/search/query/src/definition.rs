@@ -10,7 +10,7 @@ use aryavarth_base::heap::measure_heap_growth;
 use aryavarth_resp::{Args, OwnedRequest};
 use aryavarth_types::catalog::{IndexEntry, SynonymPair};
 use aryavarth_vectors::VectorIndex;
-use xxhash_rust::xxh3::Xxh3;
+use sha2::{Digest, Sha256};
 
 use crate::schema::{FieldKind, field_separator_arguments};
 use crate::{Schema, SearchError, Synonyms};
@@ -169,11 +169,29 @@ impl IndexDefinition {
     }
 }
 
+/// Hashes `words` cryptographically, because a forged ID would give access to another user's index.
 fn hash<'w>(words: impl Iterator<Item = &'w [u8]>) -> u128 {
-    let mut hasher = Xxh3::new();
+    let mut hasher = Sha256::new();
     for word in words {
-        hasher.update(&word.len().to_le_bytes());
+        hasher.update(word.len().to_le_bytes());
         hasher.update(word);
     }
-    hasher.digest128()
+    hasher.finalize().iter().take(16).fold(0, |id, byte| id << 8 | u128::from(*byte))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_that_collide_in_xxh3_have_different_ids() {
+        // The constants cancel XXH3's secret, so only the sum of the two variable bytes matters.
+        let [one, other] = [1, 2].map(|number: u8| {
+            let mut name = [b'x'; 292];
+            name[56..61].copy_from_slice(&[0x7c, 0x01, 0x81, 0x2c, number]);
+            name[120..125].copy_from_slice(&[0xde, 0xd4, 0x6d, 0xe9, 3 - number]);
+            hash([name.as_slice()].into_iter())
+        });
+        assert_ne!(one, other);
+    }
 }

@@ -135,11 +135,14 @@ impl Graph {
 
     pub(super) fn find_saved_node(&self, fingerprint: u64) -> Option<u32> {
         let claims = self.claims.as_ref()?;
-        let start = claims.partition_point(|claim| claim.0 < fingerprint);
-        let equal = claims[start..].iter().take_while(|claim| claim.0 == fingerprint);
-        equal
-            .map(|claim| claim.1)
-            .find(|&node| self.store().states[node] == GraphNodeState::Unclaimed)
+        // Nodes with equal fingerprints are claimed in order, so a binary search can skip the
+        // claimed ones, however many collisions a client has crafted.
+        let is_unclaimed = |node: u32| self.store().states[node] == GraphNodeState::Unclaimed;
+        let first = claims.partition_point(|&(saved, node)| {
+            saved < fingerprint || saved == fingerprint && !is_unclaimed(node)
+        });
+        let &(saved, node) = claims.get(first)?;
+        (saved == fingerprint && is_unclaimed(node)).then_some(node)
     }
 
     pub fn finish_loading(&mut self) {

@@ -8,16 +8,19 @@
 //!
 //! The connection that made the change stays open unless its own user was deleted.
 
+use std::hash::{BuildHasher, RandomState};
+use std::sync::LazyLock;
+
 use aryavarth_acl::{AclStore, Login};
 use aryavarth_connections::clients::Client;
-use xxhash_rust::xxh3::xxh3_64;
 
 use crate::proxy::replicated::ReplicatedServerState;
 
 /// Hashes a user's ACL line for [`Client::has_authored_acl_rules`]. `line` is `None` for a deleted
-/// user.
+/// user. The hash is keyed, so that a client cannot pose as the author of a later revocation.
 pub(super) fn hash_acl_line(line: Option<&[u8]>) -> u64 {
-    xxh3_64(line.unwrap_or_default())
+    static SECRET: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+    SECRET.hash_one(line.unwrap_or_default())
 }
 
 pub(crate) fn has_deleted_own_user(client: &Client) -> bool {
