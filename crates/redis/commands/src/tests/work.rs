@@ -272,3 +272,19 @@ fn suggestions_are_found_without_reading_the_dictionary() {
         check_reads(client, &[("FT.SUGGET words z WITHPAYLOADS", "Zebra short")]);
     });
 }
+
+#[test]
+fn trimming_counts_each_group_for_each_block() {
+    with_client(|client, _| {
+        for number in 1..=1000 {
+            client.run(&["XADD", "s", &number.to_string(), "field", "a value of some length"]);
+        }
+        for number in 0..100 {
+            client.run(&["XGROUP", "CREATE", "s", &number.to_string(), "$"]);
+        }
+        commit(client);
+        let (reply, count) = reads(client, "XTRIM s MAXLEN 0 ACKED");
+        assert_eq!(reply, ":1000\r\n");
+        assert!(count >= 10 * 100, "{count}");
+    });
+}

@@ -25,41 +25,29 @@ pub enum DeletionPolicy {
 }
 
 impl DeletionPolicy {
-    /// Applies this policy before deleting an entry. Returns the number of pending references
-    /// removed, or `None` if the entry must be kept.
-    pub fn release_references(self, groups: &mut Groups, id: StreamId) -> Option<usize> {
-        match self {
-            DeletionPolicy::KeepReferences => Some(0),
-            DeletionPolicy::RemoveReferences => {
-                let removed = groups.values_mut().filter_map(|group| group.pending.remove(&id));
-                Some(removed.count())
-            }
-            DeletionPolicy::Acknowledged => {
-                let is_read = groups.values().all(|group| group.last_id >= id);
-                let is_pending = groups.values().any(|group| group.pending.contains_key(&id));
-                (is_read && !is_pending).then_some(0)
-            }
-        }
-    }
-
     /// Applies this policy to many entries in one pass over the groups. Removes the entries that
     /// must be kept from `deletable`, and returns the number of pending references removed.
     pub fn release_all(self, groups: &mut Groups, deletable: &mut BTreeSet<StreamId>) -> usize {
         let mut released = 0;
         for group in groups.values_mut() {
+            let (Some(&first), Some(&last)) = (deletable.first(), deletable.last()) else { break };
+            let pending = group.pending.range(first..=last).map(|(id, _)| *id);
             match self {
                 DeletionPolicy::KeepReferences => break,
                 DeletionPolicy::RemoveReferences => {
-                    let before = group.pending.len();
-                    group.pending.retain(|id, _| !deletable.contains(id));
-                    released += before - group.pending.len();
+                    let references: Vec<StreamId> =
+                        pending.filter(|id| deletable.contains(id)).collect();
+                    released += references.len();
+                    for id in references {
+                        group.pending.remove(&id);
+                    }
                 }
                 DeletionPolicy::Acknowledged => {
                     while deletable.last().is_some_and(|id| *id > group.last_id) {
                         deletable.pop_last();
                     }
-                    for id in group.pending.keys() {
-                        deletable.remove(id);
+                    for id in pending {
+                        deletable.remove(&id);
                     }
                 }
             }
@@ -137,10 +125,15 @@ impl Stream<'_> {
         // trimming stops there.
         let is_read = trimming.policy != DeletionPolicy::Acknowledged
             || groups.values().all(|group| group.last_id >= last_id);
+        // `ACKED` skips the entries that are still referenced, so it may need later candidates.
+        let most =
+            if trimming.policy == DeletionPolicy::Acknowledged { usize::MAX } else { excess };
+        let ids = self.range(block.first_id, last_id).map(|entry| entry.id);
+        let mut deletable: BTreeSet<StreamId> =
+            ids.filter(|id| trimming.is_old(*id)).take(most).collect();
+        trimming.policy.release_all(&mut groups, &mut deletable);
         let deleted = self.delete_in_block(block.first_id, |id| {
-            let is_deleted = excess > 0
-                && trimming.is_old(id)
-                && trimming.policy.release_references(&mut groups, id).is_some();
+            let is_deleted = excess > 0 && deletable.contains(&id);
             excess -= usize::from(is_deleted);
             is_deleted
         });
@@ -200,6 +193,13 @@ mod tests {
         (trimming.deleted_count(), groups.values().map(|group| group.pending.len()).sum())
     }
 
+    /// Returns the number of references removed for one entry, or `None` if it must be kept.
+    fn release(policy: DeletionPolicy, groups: &mut Groups, id: StreamId) -> Option<usize> {
+        let mut deletable = BTreeSet::from([id]);
+        let released = policy.release_all(groups, &mut deletable);
+        deletable.contains(&id).then_some(released)
+    }
+
     const fn exact(threshold: TrimThreshold) -> TrimOptions {
         TrimOptions { threshold, precision: TrimPrecision::Exact }
     }
@@ -241,18 +241,12 @@ mod tests {
         let mut deletable = BTreeSet::from([id(1), id(2), id(201)]);
         assert_eq!(acknowledged.release_all(&mut groups, &mut deletable), 0);
         assert_eq!(deletable, BTreeSet::from([id(1)]));
-        assert_eq!(acknowledged.release_references(&mut groups, id(1)), Some(0));
-        assert_eq!(acknowledged.release_references(&mut groups, id(2)), None);
-        assert_eq!(acknowledged.release_references(&mut groups, id(201)), None);
-        assert_eq!(
-            DeletionPolicy::KeepReferences.release_references(&mut groups, id(150)),
-            Some(0)
-        );
-        assert_eq!(
-            DeletionPolicy::RemoveReferences.release_references(&mut groups, id(150)),
-            Some(2)
-        );
-        assert_eq!(acknowledged.release_references(&mut groups, id(150)), Some(0));
-        assert_eq!(acknowledged.release_references(&mut Groups::new(), id(9)), Some(0));
+        assert_eq!(release(acknowledged, &mut groups, id(1)), Some(0));
+        assert_eq!(release(acknowledged, &mut groups, id(2)), None);
+        assert_eq!(release(acknowledged, &mut groups, id(201)), None);
+        assert_eq!(release(DeletionPolicy::KeepReferences, &mut groups, id(150)), Some(0));
+        assert_eq!(release(DeletionPolicy::RemoveReferences, &mut groups, id(150)), Some(2));
+        assert_eq!(release(acknowledged, &mut groups, id(150)), Some(0));
+        assert_eq!(release(acknowledged, &mut Groups::new(), id(9)), Some(0));
     }
 }

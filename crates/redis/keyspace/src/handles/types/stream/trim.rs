@@ -151,8 +151,12 @@ impl StreamEditor {
             }
             let range =
                 PendingRange { from: block.first_id, to: block.last_id, ..PendingRange::ALL };
-            let groups = self.value.group_names();
-            groups.iter().try_for_each(|group| self.load_pending_entries(cx, group, &range))?;
+            cx.work_budget().check_client_alive()?;
+            for group in self.value.group_names() {
+                // Searching a pending list is work even if it finds nothing.
+                cx.work_budget().record_element_read()?;
+                self.load_pending_entries(cx, &group, &range)?;
+            }
             if !self.value.trim_block(block, &mut trimming).ok_or(MALFORMED)? {
                 break;
             }
