@@ -511,32 +511,42 @@ impl Stream<'static> {
 
     /// Calls `put` with all loaded elements.
     pub(super) fn emit_elements(&self, put: &mut ElementSink<'_>) -> ElementSplitStatus {
-        let Some(elements) = self.elements_with(|_| true) else { return ElementSplitStatus::No };
-        elements.iter().for_each(|(suffix, value)| put(CollectionPart::Stream, suffix, value));
-        ElementSplitStatus::Yes
+        self.for_each_element(
+            |_| true,
+            |key, value| put(CollectionPart::Stream, &key.key_suffix(), &value),
+        )
+        .map_or(ElementSplitStatus::No, |()| ElementSplitStatus::Yes)
     }
 
     /// Encodes all loaded elements, leaving the values of unmodified blocks empty. Returns `None`
     /// if the stream can only be stored as a single record.
     pub fn loaded_elements(&self) -> Option<Vec<LoadedElement<'_>>> {
-        self.elements_with(Block::is_modified)
+        // Reserve room for the state, the blocks, and a group with one consumer and pending entry.
+        let mut elements = Vec::with_capacity(self.blocks.len() + 4);
+        self.for_each_element(Block::is_modified, |key, value| {
+            elements.push((key.key_suffix(), value))
+        })?;
+        Some(elements)
     }
 
-    /// Encodes all loaded elements of the stream. A block's value is included only if `is_written`
-    /// returns `true` for that block.
-    fn elements_with<'s>(
+    /// Encodes the loaded elements one at a time, because pending entries repeat the names of their
+    /// group and consumer, and can together be far larger than the stream. A block's value is
+    /// included only if `is_written` returns `true` for that block. Returns `None`, without calling
+    /// `put`, if the stream can only be stored as a single record.
+    fn for_each_element<'s>(
         &'s self,
         is_written: fn(&Block<'static>) -> bool,
-    ) -> Option<Vec<LoadedElement<'s>>> {
+        mut put: impl FnMut(ElementKey<'_>, Cow<'s, [u8]>),
+    ) -> Option<()> {
         let groups = self.decoded_groups()?;
         let longest = |group: &Group| group.consumers.iter().map(|it| it.name.len()).max();
         let mut names = groups.iter().map(|(name, it)| name.len() + longest(it).unwrap_or(0));
-        if names.any(|length| length > MAX_GROUP_NAME_LENGTH) {
+        let messages = || self.producers.iter().flat_map(|producers| producers.tracked_messages());
+        if names.any(|length| length > MAX_GROUP_NAME_LENGTH)
+            || messages().any(|sent| !sent.fits_in_element_key())
+        {
             return None;
         }
-        let mut elements = Vec::with_capacity(1 + self.blocks.len() + 3 * groups.len());
-        let mut put =
-            |key: ElementKey<'_>, value: Cow<'s, [u8]>| elements.push((key.key_suffix(), value));
         put(ElementKey::State, self.encode_state().into());
         for block in &self.blocks {
             match is_written(block) {
@@ -562,13 +572,12 @@ impl Stream<'static> {
                 }
             }
         }
-        for sent in self.producers.iter().flat_map(|producers| producers.tracked_messages()) {
-            sent.fits_in_element_key().then_some(())?;
+        for sent in messages() {
             for by in MessageIndexKind::ALL {
                 put(ElementKey::Sent(by, sent), sent.element_value(by).into());
             }
         }
-        Some(elements)
+        Some(())
     }
 }
 

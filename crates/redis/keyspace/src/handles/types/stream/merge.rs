@@ -27,6 +27,12 @@ impl StreamHandle<'_, '_, '_> {
         for group in &fragment.groups {
             self.load_for_merge(&mut found, group)?;
         }
+        // Each stored pending entry repeats the names of its group and its consumer.
+        let names = fragment.groups.iter().flat_map(|group| {
+            let owners = group.pending.iter().map(move |entry| &group.consumers[entry.consumer]);
+            owners.map(move |owner| group.name.len() + owner.name.len())
+        });
+        self.cx.charge_write(names.sum())?;
         let mut groups = found.take_groups()?;
         for group in &fragment.groups {
             let merged = groups.entry(group.name.clone()).or_insert_with(|| Group {
