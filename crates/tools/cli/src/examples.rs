@@ -36,25 +36,25 @@ Examples:
 
 pub const KEYSPACES: &str = "\
 Examples:
-  aryavarth keyspaces
-  aryavarth keyspaces create events --ordered
-  aryavarth --keyspace events set 2026-12-20/17 started
-  aryavarth keyspaces drop events";
+  aryavarth --dir store keyspaces
+  aryavarth --dir store keyspaces create events --ordered
+  aryavarth --dir store --keyspace events set 2026-12-20/17 started
+  aryavarth --dir store keyspaces drop events";
 
 pub const STATS: &str = "\
 Examples:
-  aryavarth stats
-  aryavarth stats --json | jq .live_bytes";
+  aryavarth --dir store stats
+  aryavarth --dir store stats --json | jq .live_bytes";
 
 pub const VERIFY: &str = "\
 Examples:
-  aryavarth verify && echo intact
+  aryavarth --dir store verify && echo intact
   aryavarth --dir /backups/monday verify";
 
 pub const COMPACT: &str = "\
 Examples:
-  aryavarth compact
-  aryavarth compact --budget 64MiB";
+  aryavarth --dir store compact
+  aryavarth --dir store compact --budget 64MiB";
 
 pub const BACKUP: &str = "\
 A backup contains all databases, functions and expiry times. A server keeps serving reads and writes
@@ -86,10 +86,10 @@ Examples:
 
 pub const IMPORT: &str = "\
 Examples:
-  aryavarth import users.jsonl
-  aryavarth import words.txt     # the first line is the value of key 1, and so on
-  sort users.tsv | aryavarth import - --format tsv
-  aryavarth import users.tsv --durability os && aryavarth verify
+  aryavarth --dir store import users.jsonl
+  aryavarth --dir store import words.txt     # the first line is the value of key 1, and so on
+  sort users.tsv | aryavarth --dir store import - --format tsv
+  aryavarth --dir store import users.tsv --durability os && aryavarth --dir store verify
   aryavarth --addr 127.0.0.1:6379 import users.jsonl
   aryavarth --dir store import dump.rdb
   aryavarth --dir store import --from redis://127.0.0.1:6379
@@ -129,18 +129,18 @@ The command reconnects after a restart or a failover, and fails if changes are m
 
 pub const EXPORT: &str = "\
 Examples:
-  aryavarth export all.jsonl
-  aryavarth export - --format tsv | sort
-  aryavarth export saved.jsonl --skip-damaged
+  aryavarth --dir store export all.jsonl
+  aryavarth --dir store export - --format tsv | sort
+  aryavarth --dir store export saved.jsonl --skip-damaged
 
-To move all databases to Redis 7 or Valkey, run `aryavarth export dump.rdb` and start Redis with
-that file in its directory. To copy data into a running server, run `aryavarth export all.jsonl`
-and then `aryavarth --addr HOST:PORT import all.jsonl`.";
+To move all databases to Redis 7 or Valkey, export them to dump.rdb and start Redis with that file
+in its directory. To copy data into a running server, export it to all.jsonl and then run
+`aryavarth --addr HOST:PORT import all.jsonl`.";
 
 pub const LOG: &str = "\
 Examples:
-  aryavarth log | tail
-  aryavarth log --physical --limit 1";
+  aryavarth --dir store log | tail
+  aryavarth --dir store log --physical --limit 1";
 
 pub const COMPLETIONS: &str = "\
 Examples:

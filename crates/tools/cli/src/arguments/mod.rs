@@ -48,7 +48,8 @@ const GLOBAL: &str = "Options of all commands";
 #[command(name = "aryavarth", version, after_help = exit::help_table())]
 #[command(disable_version_flag = true, arg = aryavarth_diagnostics::arguments::version_option())]
 pub struct Arguments {
-    /// Directory of the store
+    /// Directory of the store. The default applies to set, get, rm, list and count, and to starting
+    /// a server; commands such as backup need --dir or --addr
     #[arg(
         long,
         global = true,
@@ -150,6 +151,10 @@ impl Arguments {
         // An empty environment variable is treated as unset.
         let has_address = arguments.server.addr.as_ref().is_some_and(|addr| !addr.is_empty());
         let has_server = arguments.command.can_use_server() && has_address;
+        // An unset shell variable in `--addr "$SERVER"` must not select a directory instead.
+        if is_typed("addr") && !has_address && arguments.command.needs_named_store() {
+            return Err(command.error(ErrorKind::InvalidValue, "--addr: the address is empty"));
+        }
         if is_typed("durability") && has_server {
             let message = "--durability applies only to directories: a server has its own setting";
             return Err(command.error(ErrorKind::ArgumentConflict, message));
@@ -237,6 +242,35 @@ impl Command {
     /// Returns whether the command connects to a server when `--addr` is given.
     pub fn can_use_server(&self) -> bool {
         !matches!(self, Command::Completions(_) | Command::Serve(_) | Command::Backups(_))
+    }
+
+    /// Returns whether the command refuses to default to the current directory. This applies to
+    /// commands that administer a whole store, because their success on a stray store would be
+    /// mistaken for a backup, a check or an import of the intended one.
+    pub fn needs_named_store(&self) -> bool {
+        match self {
+            Command::Keyspaces(_)
+            | Command::Stats
+            | Command::Verify
+            | Command::Compact(_)
+            | Command::Backup(_)
+            | Command::Restore(_)
+            | Command::Import(_)
+            | Command::Export(_)
+            | Command::Log(_) => true,
+            Command::Set(_)
+            | Command::Get(_)
+            | Command::Rm(_)
+            | Command::List(_)
+            | Command::Count(_)
+            | Command::Backups(_)
+            | Command::Migrate(_)
+            | Command::Changes(_)
+            | Command::Cli(_)
+            | Command::Serve(_)
+            | Command::Cluster(_)
+            | Command::Completions(_) => false,
+        }
     }
 
     /// Returns whether the command accepts `--keyspace`.

@@ -70,6 +70,16 @@ impl Context {
         }
     }
 
+    /// Builds the error for an administrative command that was given neither `--dir` nor `--addr`.
+    pub fn unnamed_store_error(&self) -> Failure {
+        let server =
+            if self.needs_directory() { "" } else { "a running server with --addr HOST:PORT, or " };
+        let command = self.command;
+        let text =
+            format!("`{command}` has no default store: name {server}a directory with --dir DIR");
+        Failure::new(Exit::Usage, text)
+    }
+
     /// Returns whether the command works only on a store's files when no server address is given.
     fn needs_directory(&self) -> bool {
         matches!(self.command, "verify" | "compact" | "log" | "keyspaces" | "cluster")

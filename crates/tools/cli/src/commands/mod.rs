@@ -263,6 +263,8 @@ pub fn run(arguments: Arguments, output: &mut Output) -> Result<()> {
     };
     if let StoreLocation::Server(endpoint) = &context.location {
         refuse_database(&endpoint.address, &arguments.command)?;
+    } else if arguments.is_dir_default && arguments.command.needs_named_store() {
+        return Err(context.unnamed_store_error());
     }
     if arguments.is_dir_default && arguments.command.can_use_server() {
         context.warn_if_local_server_running(output.style());
