@@ -14,6 +14,9 @@ pub type Result<T, E = Error> = std::result::Result<T, E>;
 pub enum Error {
     #[error("invalid URL of backups: {0}")]
     Url(String),
+    /// The message omits the path, which may be a mistyped URL that contains a password.
+    #[error("no such directory: create it or mount its volume, or write s3://BUCKET/PREFIX")]
+    NoDirectory,
     #[error("invalid moment: {0}")]
     Until(&'static str),
     #[error("the storage of backups failed: {0}")]
@@ -54,7 +57,9 @@ impl Error {
     /// Returns the exit code for a program that fails with this error.
     pub fn exit_code(&self) -> Exit {
         match self {
-            Error::Url(_) | Error::Until(_) | Error::Ambiguous(_) => Exit::Usage,
+            Error::Url(_) | Error::NoDirectory | Error::Until(_) | Error::Ambiguous(_) => {
+                Exit::Usage
+            }
             Error::Missing(_) | Error::Corrupt(_) | Error::Incomplete(_) => Exit::Corrupt,
             Error::NoFull | Error::Gap { .. } | Error::LogEnds { .. } | Error::NoLog(_) => {
                 Exit::ChangesLost

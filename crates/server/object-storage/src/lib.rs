@@ -12,6 +12,7 @@
 //! unification would enable such a feature for the CLI as well.
 #![allow(missing_docs, reason = "only the server uses this crate")]
 
+use std::path::PathBuf;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -61,13 +62,30 @@ impl ObjectStorage {
         // The error can be ignored, because it only means that a crypto provider is already
         // installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
-        let backend = match url.to_file_path() {
-            Ok(path) if url.scheme() == "file" && path.is_dir() => {
-                Backend::Directory(LocalDirectoryStorage(path))
-            }
-            _ if url.scheme() == "file" => return Err(Error::Url("no such directory".to_owned())),
-            _ => Backend::Bucket(connect(&url).map_err(|error| Error::Url(describe(&error)))?),
-        };
+        if url.scheme() == "file" {
+            let path = url.to_file_path().map_err(|()| Error::NoDirectory)?;
+            return ObjectStorage::open_directory(path, is_cancelled);
+        }
+        let bucket = connect(&url).map_err(|error| Error::Url(describe(&error)))?;
+        ObjectStorage::new(Backend::Bucket(bucket), is_cancelled)
+    }
+
+    /// Like [`open`](Self::open), but for a local directory. The directory must exist, because a
+    /// missing one may belong to a volume that is not mounted.
+    pub fn open_directory(
+        path: PathBuf,
+        is_cancelled: impl Fn(Duration) -> bool + Send + Sync + 'static,
+    ) -> Result<ObjectStorage> {
+        if !path.is_dir() {
+            return Err(Error::NoDirectory);
+        }
+        ObjectStorage::new(Backend::Directory(LocalDirectoryStorage(path)), is_cancelled)
+    }
+
+    fn new(
+        backend: Backend,
+        is_cancelled: impl Fn(Duration) -> bool + Send + Sync + 'static,
+    ) -> Result<ObjectStorage> {
         let runtime =
             Builder::new_current_thread().thread_name("aryavarth-objects").enable_all().build();
         let runtime = runtime.map_err(|error| Error::Storage(error.to_string()))?;
@@ -331,6 +349,13 @@ mod tests {
             let variables = [("AWS_ACCESS_KEY_ID".to_owned(), key.to_owned())];
             assert_eq!(check_options(&url, variables.into_iter()).is_ok(), is_accepted, "{url}");
         }
+    }
+
+    #[test]
+    fn a_missing_directory_is_refused() {
+        let parent = tempfile::tempdir().unwrap();
+        let opened = ObjectStorage::open_directory(parent.path().join("missing"), |_| false);
+        assert!(matches!(opened, Err(Error::NoDirectory)));
     }
 
     #[test]

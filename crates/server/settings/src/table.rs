@@ -198,8 +198,8 @@ settings! {
         /// How long changes stay readable with `CHANGES`; 0s disables the change stream. Use the
         /// same value on all nodes
         "changes-keep" changes_keep: TimeSpan = TimeSpan(std::time::Duration::ZERO), [0, 2_592_000_000] "", Restart;
-        /// Where backups are written: s3://BUCKET/PREFIX, gs://…, az://… or file:///DIRECTORY; see
-        /// docs/backups.md. If `changes-keep` is not set, this also retains changes for an hour
+        /// Where backups are written: an existing directory, s3://BUCKET/PREFIX, gs://… or az://…;
+        /// see docs/backups.md. If `changes-keep` is not set, this also retains changes for an hour
         "backup-to" backup_to: Secret = Secret::new(""), Restart;
         /// Interval between full backups
         "backup-every" backup_every: TimeSpan = TimeSpan(std::time::Duration::from_secs(86_400)), [1_000, 31_536_000_000] "", Restart;

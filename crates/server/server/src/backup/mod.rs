@@ -31,7 +31,7 @@ use std::time::Duration;
 use aryavarth_backup::{Archive, BackupHistory, BackupSchedule, Error, Result, maintain_backups};
 use aryavarth_base::clock;
 use aryavarth_object_storage::ObjectStorage;
-use aryavarth_settings::{Config, LiveConfig};
+use aryavarth_settings::{Config, LiveConfig, is_url};
 
 use self::led_shard::ShardBackupSource;
 use self::shipping::{LogUploadScheduler, run_upload_loop};
@@ -63,7 +63,7 @@ impl BackupDestination {
     /// Opens the destination named by `backup-to`, or returns `None` if it is not set. No request
     /// is sent, so the server can start even if the storage is unreachable.
     pub fn open(config: &Config) -> Result<Option<BackupDestination>> {
-        let Some(url) = config.backup_to.reveal() else { return Ok(None) };
+        let Some(location) = config.backup_to.reveal() else { return Ok(None) };
         let server = Arc::<OnceLock<Weak<Server>>>::default();
         let known = Arc::clone(&server);
         let ending_since = OnceLock::new();
@@ -79,8 +79,13 @@ impl BackupDestination {
                 .is_some_and(|server| server.data.shutdown_signal().is_requested())
                 && clock::monotonic_now() >= *ending_since.get_or_init(clock::monotonic_now) + GRACE
         };
+        let storage = if is_url(location) {
+            ObjectStorage::open(location, is_cancelled)?
+        } else {
+            ObjectStorage::open_directory(location.into(), is_cancelled)?
+        };
         Ok(Some(BackupDestination {
-            archive: Archive::new(ObjectStorage::open(url, is_cancelled)?),
+            archive: Archive::new(storage),
             server,
             is_final_round,
             interval: config.backup_lag.0 / 3,

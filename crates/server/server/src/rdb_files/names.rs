@@ -11,7 +11,7 @@ use aryavarth::SEGMENTS;
 use aryavarth_connections::clients::ConnectionOrigin;
 use aryavarth_diagnostics::known_files::{DURING_LOAD_FOLDER, HANDOVER_MARKER, LOAD_MARKER_FILE};
 use aryavarth_keyspace::error::CommandError;
-use aryavarth_settings::{Config, SetError};
+use aryavarth_settings::{Config, SetError, is_url};
 
 use super::{divergence, earlier_store, instances, own_files, store_copy};
 
@@ -97,7 +97,9 @@ pub(crate) fn resolve_copy_target(
         target.as_os_str().as_encoded_bytes().starts_with(path.as_os_str().as_encoded_bytes())
     };
     let files = [&config.aclfile, &config.logfile, &config.unixsocket].into_iter().flatten();
-    let archive = config.backup_to.reveal().and_then(|url| url.strip_prefix("file://"));
+    let archive = config.backup_to.reveal().and_then(|location| {
+        if is_url(location) { location.strip_prefix("file://") } else { Some(location) }
+    });
     if files.filter_map(|path| resolve(path)).any(is_taken)
         || archive.and_then(|path| resolve(path.as_ref())).is_some_and(|it| target.starts_with(it))
     {
