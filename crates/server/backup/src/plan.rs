@@ -18,7 +18,7 @@ use std::time::UNIX_EPOCH;
 use aryavarth_topology::ChangeStreamPosition;
 
 use crate::log::ORIGIN;
-use crate::{Catalog, Error, FullBackup, LogPart, Result};
+use crate::{BackupSlotRange, Catalog, Error, FullBackup, LogPart, Result};
 
 /// The point in a store's history up to which a backup is restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,10 +88,11 @@ impl RestorePlan {
                 })
             }
             RestorePoint::End => {
-                let newest_full = catalog.fulls.last().ok_or(Error::NoFull)?.time;
-                let time = RestorePlan::restorable_time_ranges(catalog)
-                    .last()
-                    .map_or(newest_full, |it| *it.end());
+                let newest_full = *catalog.fulls.last().ok_or(Error::NoFull)?;
+                let time = RestorePlan::restorable_time_ranges(catalog).last().map(|it| *it.end());
+                let Some(time) = time else {
+                    return RestorePlan::at_newest_full(catalog, newest_full);
+                };
                 let logs = catalog.logs.keys().filter_map(|shard| {
                     let full = catalog
                         .fulls
@@ -106,8 +107,31 @@ impl RestorePlan {
                         .err()
                 });
                 let gap = logs.into_iter().find(|error| matches!(error, Error::Gap { .. }));
-                gap.map_or_else(|| RestorePlan::at(catalog, time, time), Err)
+                let has_newer_full = |shard: u16| {
+                    catalog.fulls.iter().any(|it| it.attempt.shard == shard && it.time > time)
+                };
+                match gap {
+                    Some(Error::Gap { shard, .. }) if has_newer_full(shard) => {
+                        RestorePlan::at_newest_full(catalog, newest_full)
+                    }
+                    Some(gap) => Err(gap),
+                    None => RestorePlan::at(catalog, time, time),
+                }
             }
+        }
+    }
+
+    /// Plans a restore to the time of the newest full backup, which the logs may not have reached
+    /// yet. A full backup of all slots is a consistent snapshot without any log, whereas several
+    /// shards need their logs to arrive at a common point in time.
+    fn at_newest_full(catalog: &Catalog, full: FullBackup) -> Result<RestorePlan> {
+        let is_only_shard = full.slots == BackupSlotRange::ALL && catalog.logs.len() == 1;
+        match RestorePlan::at(catalog, full.time, full.time) {
+            Err(Error::LogEnds { .. }) if is_only_shard => Ok(RestorePlan {
+                end: ChangeStreamPosition { time: full.time, number: u64::MAX },
+                steps: vec![RestoreStep::Full(full)],
+            }),
+            planned => planned,
         }
     }
 

@@ -330,6 +330,29 @@ fn a_gap_is_refused_and_followed_by_a_full_backup() {
 }
 
 #[test]
+fn a_full_backup_is_restorable_before_the_log_reaches_it() {
+    for (cluster, memory) in [(Cluster::default(), Memory::default()), two_rounds()] {
+        let archive = memory.archive();
+        let leader = Leader(&cluster, 1);
+        let upload_with_gap = || {
+            cluster.write();
+            cluster.lost.set(leader.stream().last().map(|entry| entry.position));
+            LogShipper::resume(&archive, 1).unwrap().upload_changes(&archive, &leader).unwrap();
+        };
+        upload_with_gap();
+        cluster.write();
+        let time = cluster.now.get();
+        maintain_backups(&archive, &archive.load_catalog().unwrap(), &leader, SCHEDULE, time)
+            .unwrap();
+        let all = cluster.state(ChangeStreamPosition { time, number: u64::MAX });
+        assert_eq!(restored(&archive, RestorePoint::End).unwrap(), all);
+        // A gap after the full backup does hide newer writes.
+        upload_with_gap();
+        assert!(matches!(restored(&archive, RestorePoint::End), Err(Error::Gap { .. })));
+    }
+}
+
+#[test]
 fn a_split_needs_the_log_of_the_new_shard_and_no_full_backup() {
     let (cluster, memory) = two_rounds();
     let archive = memory.archive();

@@ -224,6 +224,8 @@ fn check_due_shards(destination: &BackupDestination, server: &Server) -> Result<
                 else {
                     continue;
                 };
+                let is_new = catalog.fulls.iter().all(|it| it.attempt != full.attempt);
+                progress.needs_upload |= is_new && !progress.has_full;
                 let next_full = full.time + destination.schedule.every.as_millis() as u64;
                 (progress.has_full, progress.check_at) =
                     (true, Some(next_full.min(now() + CHECK_INTERVAL)));

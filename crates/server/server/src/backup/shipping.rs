@@ -27,6 +27,8 @@ struct Shipping {
     log: Option<LogShipper>,
     /// The monotonic time at which the next upload is due.
     due: Duration,
+    /// A shortened interval between uploads, which doubles until it reaches the regular one.
+    short_interval: Option<Duration>,
     is_failing: bool,
 }
 
@@ -52,8 +54,16 @@ impl LogUploadScheduler {
                 let history = shard.history.clone();
                 *shipping = Shipping { term: shard.term, history, ..Shipping::default() };
             }
+            if server.backups.take_upload_request(shard.id) {
+                shipping.due = Duration::ZERO;
+                // In a cluster, this log must also reach the full backups of the other shards,
+                // which may be taken slightly later and by other nodes.
+                shipping.short_interval = server.cluster.is_some().then_some(TICK);
+            }
             if clock::monotonic_now() >= shipping.due {
-                shipping.due = clock::monotonic_now() + destination.interval;
+                let short = shipping.short_interval.filter(|it| *it < destination.interval);
+                shipping.short_interval = short.map(|it| it * 2);
+                shipping.due = clock::monotonic_now() + short.unwrap_or(destination.interval);
                 self.round += 1;
                 shipping.run_round(&destination.archive, &shard, self.round);
             }

@@ -35,6 +35,9 @@ pub(crate) struct ShardProgress {
     /// Whether the shard is known to have a full backup from which the uploaded log continues
     /// without a gap.
     pub has_full: bool,
+    /// Whether a full backup has just started a new restorable period, which the uploaded log has
+    /// yet to reach.
+    pub needs_upload: bool,
     /// When the full backups should next be checked, or `None` while the log is not being shipped.
     pub check_at: Option<u64>,
     /// A counter that changes whenever a gap may have appeared in the uploaded log. If it changes
@@ -49,6 +52,11 @@ impl ShardProgress {
 }
 
 impl BackupProgress {
+    /// Returns and clears the shard's [`ShardProgress::needs_upload`] flag.
+    pub fn take_upload_request(&self, shard: ShardId) -> bool {
+        self.shards.lock().get_mut(&shard).is_some_and(|it| std::mem::take(&mut it.needs_upload))
+    }
+
     /// Returns a description of the problem if the backup is failing or is older than `backup-lag`
     /// allows.
     pub fn health_warning(&self, config: &Config) -> Option<String> {

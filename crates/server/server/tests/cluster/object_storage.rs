@@ -103,6 +103,17 @@ fn writes_during_the_rounds_of_a_backup_leave_no_gap() {
     assert_eq!(spans.as_array().unwrap().len(), 1, "{spans}");
 }
 
+#[test]
+fn a_backup_to_a_path_is_restorable_without_waiting_for_the_next_upload() {
+    let bucket = Bucket::new();
+    let path = bucket.url.strip_prefix("file://").unwrap();
+    let site = TestCluster::new_unstarted(1, None);
+    let _server = site.start_standalone(0, &["--backup-to", path, "--backup-lag", "30m"]);
+    eventually("the log does not reach the full backup", || bucket.end().is_some());
+    let reply = run_command(&mut connect(&site, 0), &format!("BGSAVE TO {path}/copy"));
+    assert!(reply.contains("a setting uses this path"), "{reply}");
+}
+
 /// Calls `persists` with increasing TTLs, in milliseconds, until it manages to remove the TTL
 /// before it expires. Returns the TTL that succeeded.
 fn persist_in_time(mut persists: impl FnMut(u64) -> bool) -> u64 {
