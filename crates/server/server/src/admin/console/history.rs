@@ -28,7 +28,7 @@ const SHOWN_KEYS: usize = 20;
 
 /// The names of the values in a data point. Rates are per second, latencies are in microseconds,
 /// and sizes are in bytes. New columns must be added at the end.
-pub const COLUMNS: [&str; 23] = [
+pub const COLUMNS: [&str; 25] = [
     "time",
     "commands",
     "reads",
@@ -49,9 +49,11 @@ pub const COLUMNS: [&str; 23] = [
     "cache",
     "disk_reads",
     "disk_waits",
-    "hit_percent",
+    "from_memory_percent",
     "needed",
     "page_cache",
+    "keyspace_hits",
+    "keyspace_misses",
 ];
 
 #[derive(Default)]
@@ -130,6 +132,8 @@ struct Totals {
     time: Duration,
     commands: u64,
     disk_waits: u64,
+    keyspace_hits: u64,
+    keyspace_misses: u64,
     reads: [u64; BUCKETS],
     writes: [u64; BUCKETS],
     store: aryavarth::Stats,
@@ -143,6 +147,8 @@ impl Totals {
             time: clock::monotonic_now(),
             commands: counts.commands,
             disk_waits: counts.disk_waits,
+            keyspace_hits: counts.hits,
+            keyspace_misses: counts.misses,
             reads: stats.reply_latencies(TimedRequestKind::Read).bucket_counts(),
             writes: stats.reply_latencies(TimedRequestKind::Write).bucket_counts(),
         }
@@ -190,6 +196,8 @@ impl Totals {
             hit_ratio(requests, disk_waits).map(|ratio| (ratio * 1e4).floor() / 100.0),
             size(process::unreclaimable_memory()),
             size(process::mapped_file_bytes()),
+            rate(self.keyspace_hits.saturating_sub(last.keyspace_hits)),
+            rate(self.keyspace_misses.saturating_sub(last.keyspace_misses)),
         ];
         point.to_vec()
     }

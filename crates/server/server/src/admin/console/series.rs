@@ -17,7 +17,7 @@ use super::events::Event;
 const MAX_POINTS: usize = 720;
 pub const MAX_EVENTS: usize = 500;
 
-/// One value for each of `history::COLUMNS`. Latencies and the hit ratio are `None` for an interval
+/// One value for each of `history::COLUMNS`. Latencies and percentages are `None` for an interval
 /// without requests.
 pub type DataPoint = Vec<Option<f64>>;
 

@@ -35,7 +35,7 @@ export function timeline(nodes) {
   return Array.from({ length: Number.isFinite(end) ? (end - start) / INTERVAL + 1 : 0 }, (_, at) => start + at * INTERVAL);
 }
 
-export function valueAt({ problem, points }, column, time) {
+function valueAt({ problem, points }, column, time) {
   for (let late = 0; late <= (problem ? 0 : LATE_INTERVALS); late++) {
     const point = points.get(time - late * INTERVAL);
     if (point) return point[column] ?? null;
@@ -43,10 +43,16 @@ export function valueAt({ problem, points }, column, time) {
   return null;
 }
 
-// Rates and sizes are added. Percentiles and ratios cannot be, so the worst node stands for all.
+// Rates and sizes are added. Percentiles and ratios cannot be, so the worst node stands for all, except that the share of
+// keyspace hits is computed from the summed rates.
 export function combinedAt(nodes, column, time) {
+  if (column === "keyspace_hit_percent") {
+    const hits = combinedAt(nodes, "keyspace_hits", time);
+    const lookups = hits + combinedAt(nodes, "keyspace_misses", time);
+    return lookups > 0 ? Math.floor(hits / lookups * 1e4) / 100 : null;
+  }
   const values = nodes.map((node) => valueAt(node, column, time)).filter((value) => value !== null);
   if (values.length === 0) return null;
   if (/_p\d+$/.test(column)) return Math.max(...values);
-  return column === "hit_percent" ? Math.min(...values) : values.reduce((sum, value) => sum + value);
+  return column === "from_memory_percent" ? Math.min(...values) : values.reduce((sum, value) => sum + value);
 }

@@ -6,7 +6,7 @@ import { clusterDetails, clusterProblems } from "./cluster.js";
 import { badge, facts, field, h, note, update } from "./dom.js";
 import { eventTable, missingNodes } from "./events.js";
 import * as format from "./format.js";
-import { combinedAt, historyReader, timeline, valueAt } from "./history.js";
+import { combinedAt, historyReader, timeline } from "./history.js";
 
 const NEWEST_EVENTS = 5;
 
@@ -19,7 +19,8 @@ const CHARTS = [
   { title: "Caches", unit: format.size, lines: [["cache", "record cache"], ["page_cache", "page cache (reclaimable)"]] },
   { title: "Disk", unit: format.size, lines: [["log", "log"], ["live", "live data"]] },
   { title: "Compaction", unit: format.size, lines: [["stale", "stale data"], ["compaction_debt", "backlog"]] },
-  { title: "Hit ratio", unit: format.percent, lines: [["hit_percent", "requests served from memory"]] },
+  { title: "Keyspace hits", unit: format.percent, lines: [["keyspace_hit_percent", "lookups that found their key"]] },
+  { title: "Served from memory", unit: format.percent, lines: [["from_memory_percent", "requests without a disk read"]] },
   { title: "Disk reads", unit: format.rate, lines: [["disk_reads", "all"], ["disk_waits", "waiting requests"]] },
   { title: "Disk writes", unit: format.flow, lines: [["disk_writes", "all"], ["client_writes", "data of clients"]] },
 ];
@@ -37,7 +38,7 @@ function condition(status) {
 
 // What the figures and charts of a cluster mean, by the choice of nodes.
 const SCOPES = {
-  all: "Rates and sizes are sums over all nodes, so each copy of the data counts. Latency and hit ratio are those of the worst node.",
+  all: "Rates and sizes are sums over all nodes, so each copy of the data counts. Latency and the share served from memory are those of the worst node.",
   each: "Each node has a line. A command counts at the node that runs it, and its latency at the node of its client.",
 };
 
@@ -80,7 +81,8 @@ function summary(status, nodes, cluster) {
         : ["Keys", format.count(store.keys), `${format.size(store.live_bytes)} of data`],
       ["Memory", format.size(newest("needed") ?? status.process.needed_bytes),
         `+ ${format.size(newest("page_cache") ?? status.process.page_cache_bytes)} reclaimable`],
-      ["Hit ratio", format.percent(newest("hit_percent")), `disk reads ${format.rate(newest("disk_reads"))}`],
+      ["Keyspace hits", format.percent(newest("keyspace_hit_percent")), `misses ${format.rate(newest("keyspace_misses"))}`],
+      ["Served from memory", format.percent(newest("from_memory_percent")), `disk reads ${format.rate(newest("disk_reads"))}`],
       status.cluster ? ["Disk", format.size(newest("log")), `${format.size(store.disk_free_bytes)} free here`]
         : ["Disk", format.size(store.log_bytes), `${format.size(store.disk_free_bytes)} free`],
       ["Clients", format.count(clients.connected), status.cluster ? "on this node" : `of ${format.count(clients.most)}`],
@@ -92,7 +94,7 @@ function summary(status, nodes, cluster) {
 // The lines of a chart. `scope` is "all", "each", or the id of a node.
 function linesOf({ lines }, nodes, scope, time) {
   if (scope === "each") {
-    const line = (node) => ({ name: `node ${node.id}`, values: time.map((it) => valueAt(node, lines[0][0], it)) });
+    const line = (node) => ({ name: `node ${node.id}`, values: time.map((it) => combinedAt([node], lines[0][0], it)) });
     return nodes.toSorted((one, other) => one.id - other.id).map(line);
   }
   const chosen = nodes.filter(({ id }) => scope === "all" || scope === `${id}`);
