@@ -9,7 +9,7 @@ from .figures import amount, factor, names, ratio, spread
 
 PAGE, README, PLOT = "docs/benchmarks.md", "README.md", "docs/images/benchmarks.svg"
 PICTURE = "docs/images/opening.svg"
-# The rows of the part `opening` in the picture, with their titles, and those in the table below it.
+# The rows of the part `opening` in the picture, with their titles.
 PICTURED = {
     "memory": "Memory",
     "get-zipf": "Speed in that memory",
@@ -20,7 +20,13 @@ PICTURED = {
     "bullmq": "BullMQ",
     "sidekiq": "Sidekiq",
 }
-LISTED = ["bullmq", "sidekiq", "p99", "p99.9", "memory", "get-zipf", "get-uniform", "restart", "failover-stalled", "power-defaults", "set-1"]
+# The rows of the part `opening` that README.md names if Aryavarth is slower in them.
+SPEEDS = {
+    "bullmq": "BullMQ jobs",
+    "sidekiq": "Sidekiq jobs",
+    "get-uniform": "random reads in that smaller memory",
+    "set-1": "a single client's writes, which only Aryavarth syncs by default",
+}
 # The parts in the plot, and their headings there.
 PLOTTED = {
     "defaults": "Default settings: only Aryavarth syncs",
@@ -99,24 +105,26 @@ def swap(part):
 
 
 def opening(part):
-    """The first block of README.md."""
-    columns, rows, run = [it["name"] for it in part["contestants"]], part["rows"], part["run"]
-    listed = [rows[key] for key in LISTED if key in rows]
-    cells = [[row["label"], *(amount(row, it) for it in columns), ratio_cell(ratio(part, row, columns[0]))] for row in listed]
-    peer = columns[1]
-    legend = (
-        "Each ratio compares Aryavarth with the better of the other two servers. It is **bold** where Aryavarth is worse, and marked "
-        f"with ≈ where the ranges of the runs overlap. When {peer} is configured to sync every write, it loses "
-        f"{amount(rows['power-always'], peer)} in the power cut, and {amount(rows['failover-killed'], peer)} when its leader is killed "
-        "rather than stalled."
-    )
-    method = (
-        f"{part['setup']} Each result is the median of {run['runs']} interleaved runs on {run['machine']['cores']} cores, "
-        f"measured with the {run['build']} build of commit `{run['commit']}` ({run['date']}). "
-        f"See the [methodology and full results]({PAGE}#gains-and-losses), which also cover Kvrocks, etcd and embedded stores."
-    )
-    picture = f"![Bar charts of the results in the table below]({PICTURE})"
-    return "\n\n".join([picture, grid(["", *columns, "ratio"], cells, 1), paragraph(legend), paragraph(method)])
+    """Returns the first block of README.md: the picture, and one sentence each on durability, memory and speed."""
+    rows = part["rows"]
+    ours = names(part, ours=True)[0]
+    peer = names(part, ours=False)[0]
+
+    def both(key):
+        return f"{amount(rows[key], ours)} instead of {amount(rows[key], peer)}"
+
+    ratios = {what: ratio(part, rows[key], ours) for key, what in SPEEDS.items()}
+    slower = [f"{it.value:.0%} for {what}" for what, it in ratios.items() if it and round(it.value, 2) < 1]
+    listed = ", and ".join(filter(None, [", ".join(slower[:-1]), *slower[-1:]]))
+    best = f"the faster of {' and '.join(names(part, ours=False))}"
+    sentences = [
+        f"In a simulated power cut with default settings, {ours} lost {amount(rows['power-defaults'], ours)} and {peer} lost "
+        f"{amount(rows['power-defaults'], peer)} (or {amount(rows['power-always'], peer)} when set to sync each one).",
+        f"{ours} held the same sessions in {both('memory')} of memory, and restarted in {both('restart')}.",
+        f"It loses on throughput: compared with {best}, it reached {listed}." if slower else f"Its throughput matched {best}.",
+    ]
+    picture = f"![Bar charts that compare memory, speed, lost writes and restart time]({PICTURE})"
+    return "\n\n".join([picture, paragraph(" ".join(sentences)), f"See [the full table and how it was measured]({PAGE}#gains-and-losses)."])
 
 
 def replaced(path, text, name, content):
