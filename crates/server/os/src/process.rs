@@ -1,6 +1,7 @@
 //! Reports the process's use of file descriptors, memory and CPU time. Most values are 0 on systems
 //! without `/proc`.
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use aryavarth_settings::Config;
@@ -12,6 +13,9 @@ use crate::system::{self, read_memory_field, read_proc_file};
 /// File descriptors reserved for everything other than client connections, such as log segments,
 /// listeners and event loops.
 pub const RESERVED_FILES: u64 = 512;
+
+/// The `memory` setting in bytes, if it is set. Like a cgroup's limit, it covers the whole process.
+static CONFIGURED_MEMORY: OnceLock<u64> = OnceLock::new();
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ResourceUsage {
@@ -154,13 +158,21 @@ pub fn thread_user_time() -> Duration {
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
+/// Makes [`usable_memory`] and [`remaining_memory`] respect the `memory` setting. Must be called
+/// once at startup, before any limit is derived from them.
+pub fn apply_memory_setting(config: &Config) {
+    if config.memory.0 > 0 {
+        CONFIGURED_MEMORY.get_or_init(|| config.memory.0);
+    }
+}
+
 /// Returns the bytes of memory that the process can use for its own data, as limited by the
-/// hardware, the cgroup and `ulimit -v`. Only half of `ulimit -v` is considered usable, because it
-/// also covers address space reserved by stacks and the allocator.
+/// `memory` setting, the hardware, the cgroup and `ulimit -v`. Only half of `ulimit -v` is
+/// considered usable, because it also covers address space reserved by stacks and the allocator.
 pub fn usable_memory() -> u64 {
     let addresses = address_space_limit().map(|limit| limit / 2);
     let group = crate::control_group::read_cgroup_memory().map(|group| group.limit);
-    let limits = [Some(system::total_memory()), group, addresses];
+    let limits = [CONFIGURED_MEMORY.get().copied(), Some(system::total_memory()), group, addresses];
     limits.into_iter().flatten().filter(|limit| *limit > 0).min().unwrap_or(u64::MAX)
 }
 
@@ -171,7 +183,9 @@ pub fn remaining_memory() -> Option<u64> {
     let tables = || read_memory_field("/proc/self/status", "VmPTE:");
     let group = crate::control_group::read_cgroup_memory();
     let in_group = group.map(|group| group.limit.saturating_sub(group.used + tables()));
-    in_group.into_iter().chain(system::available_memory()).min()
+    let configured =
+        CONFIGURED_MEMORY.get().map(|total| total.saturating_sub(anonymous_memory() + tables()));
+    in_group.into_iter().chain(configured).chain(system::available_memory()).min()
 }
 
 /// Returns the address space limit (`ulimit -v`) in bytes, if one is set.

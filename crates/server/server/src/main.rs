@@ -150,6 +150,7 @@ fn serve(
     console: ConsoleStream,
     announce: impl FnOnce(&RunningServer),
 ) -> Result<()> {
+    process::apply_memory_setting(&config);
     heap::limit_retained_memory(process::usable_memory());
     logical_backup::reject_backup_directory(&config.dir)?;
     let format = config.log_format;

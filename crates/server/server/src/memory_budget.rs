@@ -22,12 +22,14 @@
 //! - The measured memory stops the growth of the index, but never shrinks it, because the allocator
 //!   may keep the memory of removed keys.
 
+use std::sync::LazyLock;
+
 use aryavarth::{DiskSpaceStats, Options, Stats};
 use aryavarth_keyspace::eviction::machine_limits::{
     BYTES_PER_INDEX_ENTRY, LogSizeLimit, MachineLimits,
 };
 use aryavarth_os::process;
-use aryavarth_settings::Config;
+use aryavarth_settings::{Config, LiveConfig};
 
 /// Minimum bytes reserved for the program's code, for sockets and other kernel memory, and for
 /// growth between two measurements. See [`margin`].
@@ -41,8 +43,12 @@ const PROCESS: u64 = 24 << 20;
 /// each use at least one sixteenth of the total memory.
 const LEAST_PART: u64 = 16;
 /// The memory used by clients is limited to `1 / CLIENTS_PART` of the total memory. The same limit
-/// applies to the old record versions that a snapshot retains.
+/// applies to the old record versions that a snapshot retains, and to a script.
 const CLIENTS_PART: u64 = 4;
+/// Lower bound in bytes of the derived memory limit for scripts.
+const MIN_SCRIPT_MEMORY: u64 = 8 << 20;
+/// Upper bound in bytes of the derived memory limit for scripts.
+const MAX_SCRIPT_MEMORY: u64 = 256 << 20;
 /// Divisor that limits each of the store's background buffers to 1/32 of the total memory.
 const BUFFER_PART: u64 = 32;
 /// Divisor that limits the number of log bytes written between two checkpoints to half of the total
@@ -64,7 +70,7 @@ const GARBAGE_PART_OF_MEMORY: u64 = 7;
 /// A point-in-time measurement of the process's memory and its store. Sizes are in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct MemoryMeasurement {
-    /// The limit of the container, or the memory of the machine.
+    /// The least of the `memory` setting, the container's limit and the machine's memory.
     pub usable: u64,
     /// The memory that the process could still allocate if the page cache were reclaimed, or `None`
     /// if unknown.
@@ -293,6 +299,19 @@ pub(crate) fn fit_options_to_memory(options: Options, config: &Config) -> Option
         .snapshot_memory(snapshots)
         .buffer_size(measured.usable / BUFFER_PART)
         .checkpoint_interval(config.checkpoint_interval.0.min(measured.usable / REPLAY_PART))
+}
+
+/// Returns the bytes that scripts may use on each thread, which are derived from the total memory
+/// unless `script-memory-limit` is set.
+pub(crate) fn script_memory_limit(config: &LiveConfig) -> usize {
+    // Every script needs this value, and measuring the memory reads several kernel files.
+    static DERIVED: LazyLock<u64> = LazyLock::new(|| {
+        (process::usable_memory() / CLIENTS_PART).clamp(MIN_SCRIPT_MEMORY, MAX_SCRIPT_MEMORY)
+    });
+    match config.hot_settings().script_memory_limit() {
+        0 => *DERIVED as usize,
+        bytes => bytes,
+    }
 }
 
 /// Returns [`MemoryBudget::caches`] as it is reported to monitoring tools. As with `maxmemory`, 0

@@ -141,6 +141,22 @@ pub fn find_conflicts(config: &Config) -> Vec<SettingConflict> {
                 advice: "remove `save`, and set `backup-to` for backups",
             },
         ),
+        (
+            (1..32 << 20).contains(&config.memory.0),
+            SettingConflict {
+                setting: "memory",
+                what: "the server needs at least 32mb",
+                advice: "write a size with its unit, such as 512mb",
+            },
+        ),
+        (
+            (1..8 << 20).contains(&config.script_memory_limit.0),
+            SettingConflict {
+                setting: "script-memory-limit",
+                what: "scripts need at least 8mb",
+                advice: "raise the limit, or set it to 0 to derive it from `memory`",
+            },
+        ),
     ];
     let broken = rules.into_iter().filter_map(|(broken, mismatch)| broken.then_some(mismatch));
     broken.chain(super::redis::unsupported_values(config)).collect()

@@ -253,7 +253,7 @@ impl HotSettings {
         Milliseconds(self.delay_from.load(Ordering::Relaxed)).positive_duration()
     }
 
-    /// Returns `script-memory-limit`, in bytes.
+    /// Returns `script-memory-limit` in bytes, or 0 if the limit is derived from `memory`.
     pub fn script_memory_limit(&self) -> usize {
         length(&self.script_memory_limit)
     }

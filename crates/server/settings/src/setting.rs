@@ -19,12 +19,14 @@ pub enum Section {
     Cluster,
     Observation,
     Replication,
+    /// Limits that are derived from `memory` unless they are set.
+    MemoryOverrides,
     /// Settings that exist only for compatibility with Redis. They may differ between nodes.
     Compatibility,
 }
 
 impl Section {
-    pub const ALL: [Section; 8] = [
+    pub const ALL: [Section; 9] = [
         Section::Network,
         Section::Security,
         Section::Limits,
@@ -32,6 +34,7 @@ impl Section {
         Section::Cluster,
         Section::Observation,
         Section::Replication,
+        Section::MemoryOverrides,
         Section::Compatibility,
     ];
 
@@ -44,6 +47,7 @@ impl Section {
             Section::Cluster => "Cluster",
             Section::Observation => "Observation",
             Section::Replication => "Redis replication and RDB files",
+            Section::MemoryOverrides => "Overrides of derived memory limits",
             Section::Compatibility => "Compatibility with Redis",
         }
     }

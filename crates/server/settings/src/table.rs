@@ -98,10 +98,6 @@ settings! {
         /// `MONITOR`
         "client-output-buffer-limit" client_output_buffer_limit: OutputLimits =
             OutputLimits::DEFAULT, Live;
-        /// Maximum memory for all client buffers, above which the clients with the largest buffers
-        /// are disconnected. A percentage such as 5% is relative to `maxmemory`. 0 means a quarter
-        /// of the memory available to the process, or less while in-memory files occupy it
-        "maxmemory-clients" maxmemory_clients: SizeOrPercent = SizeOrPercent::Size(Bytes(0)), [0, i64::MAX] "", Live;
         /// Maximum number of commands between `MULTI` and `EXEC`
         "max-multi-commands" max_multi_commands: u32 = 1 << 20, [1, MAX_INT] "commands", Live;
         /// Maximum number of keys that the server tracks for client-side caching; 0 for no limit
@@ -111,11 +107,6 @@ settings! {
         /// keys get `-BUSY`
         "busy-reply-threshold" busy_reply_threshold: Milliseconds =
             Milliseconds(5000), [0, i64::MAX] "milliseconds", Live;
-        /// Maximum memory that scripts may use on each thread
-        "script-memory-limit" script_memory_limit: Bytes = Bytes(256 << 20), [8 << 20, 64 << 30] "", Live;
-        /// Maximum memory for all search indexes, above which a large index fails; 0 means half of
-        /// the memory available to the process
-        "search-max-memory" search_max_memory: Bytes = Bytes(0), [0, i64::MAX] "", Live;
         /// Memory that a search index may use for recent changes before flushing them to its files
         "search-buffer-size" search_buffer_size: Bytes = Bytes(8 << 20), [1 << 10, 64 << 20] "", Live;
         /// Time limit for a search that specifies no `TIMEOUT`, and for any search that other
@@ -150,6 +141,10 @@ settings! {
         /// Which failures an acknowledged write survives: always (power loss), interval:TIME (a
         /// process crash; power loss loses at most the last TIME of writes) or os (a process crash)
         "durability" durability: Durability = Durability::Always, Live;
+        /// Total memory for the server, from which its other memory limits are derived. Unlike
+        /// `maxmemory`, it is not a limit on the size of the data; 0 uses the memory of the
+        /// container or machine
+        "memory" memory: Bytes = Bytes(0), [0, i64::MAX] "", Restart;
         /// Size of each log segment file. Up to the same amount of disk space is reserved for
         /// compaction
         "segment-size" segment_size: Bytes =
@@ -168,18 +163,6 @@ settings! {
         /// restart
         "checkpoint-interval" checkpoint_interval: Bytes =
             Bytes(32 << 20), [4 << 10, i64::MAX] "", Restart;
-        /// Memory for the old versions of keys that change during a save or backup. If it is
-        /// exceeded, a save fails and a backup reads from a copy of the store instead; 0 means a
-        /// quarter of the memory
-        "snapshot-memory" snapshot_memory: Bytes = Bytes(0), [0, i64::MAX] "", Restart;
-        /// Memory for caching records, both in the page cache and in the server. If the log is
-        /// larger than this, hot records are cached individually; 0 uses the remaining memory of
-        /// the container or machine
-        "memory-budget" memory_budget: Bytes = Bytes(0), [0, i64::MAX] "", Live;
-        /// Memory for the index, which has one entry per key and per record of a large collection.
-        /// Above it, a server used as a cache evicts keys, and others reject commands that add
-        /// data; 0 uses what the container or machine can spare
-        "index-memory" index_memory: Bytes = Bytes(0), [0, i64::MAX] "", Live;
         /// Maximum length of a key
         "max-key-length" max_key_length: Bytes =
             Bytes(MAX_KEY_LENGTH as u64),
@@ -426,6 +409,29 @@ settings! {
         "save" save: SavePoints = SavePoints::default(), Live;
         /// Name of the RDB file in `dir`
         "dbfilename" dbfilename: RdbName = RdbName("dump.rdb".to_owned()), Live;
+    }
+    MemoryOverrides {
+        /// Memory for caching records, both in the page cache and in the server. If the log is
+        /// larger than this, hot records are cached individually; 0 uses what is left of `memory`
+        "memory-budget" memory_budget: Bytes = Bytes(0), [0, i64::MAX] "", Live;
+        /// Memory for the index, which has one entry per key and per record of a large collection.
+        /// Above it, a server used as a cache evicts keys, and others reject commands that add
+        /// data; 0 means up to 70% of `memory`
+        "index-memory" index_memory: Bytes = Bytes(0), [0, i64::MAX] "", Live;
+        /// Maximum memory for all search indexes, above which a large index fails; 0 means half of
+        /// `memory`
+        "search-max-memory" search_max_memory: Bytes = Bytes(0), [0, i64::MAX] "", Live;
+        /// Maximum memory for all client buffers, above which the clients with the largest buffers
+        /// are disconnected. A percentage such as 5% is relative to `maxmemory`. 0 means a quarter
+        /// of `memory`, or less while in-memory files occupy it
+        "maxmemory-clients" maxmemory_clients: SizeOrPercent = SizeOrPercent::Size(Bytes(0)), [0, i64::MAX] "", Live;
+        /// Memory for the old versions of keys that change during a save or backup. If it is
+        /// exceeded, a save fails and a backup reads from a copy of the store instead; 0 means a
+        /// quarter of `memory`
+        "snapshot-memory" snapshot_memory: Bytes = Bytes(0), [0, i64::MAX] "", Restart;
+        /// Maximum memory that scripts may use on each thread, at least 8mb; 0 means a quarter of
+        /// `memory`, up to 256mb
+        "script-memory-limit" script_memory_limit: Bytes = Bytes(0), [0, 64 << 30] "", Live;
     }
     Compatibility {
         /// Whether to run in the background when started as `redis-server`

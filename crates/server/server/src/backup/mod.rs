@@ -35,6 +35,7 @@ use aryavarth_settings::{Config, LiveConfig, is_url};
 
 use self::led_shard::ShardBackupSource;
 use self::shipping::{LogUploadScheduler, run_upload_loop};
+use crate::memory_budget::script_memory_limit;
 use crate::server::Server;
 
 /// The settings that are stored with a backup. A restore must use the same values, or it might
@@ -174,9 +175,9 @@ fn now() -> u64 {
 
 /// Formats the current values of [`RESTORE_SETTINGS`], with one `name value` pair per line.
 pub(crate) fn format_restore_settings(config: &LiveConfig) -> String {
+    let for_scripts = script_memory_limit(config) as u64;
     let config = config.snapshot();
-    let values =
-        [u64::from(config.databases), config.max_key_length.0, config.script_memory_limit.0];
+    let values = [u64::from(config.databases), config.max_key_length.0, for_scripts];
     RESTORE_SETTINGS.iter().zip(values).map(|(name, value)| format!("{name} {value}\n")).collect()
 }
 

@@ -15,6 +15,8 @@
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::{Data, RequestOrigin};
 
+use crate::memory_budget::script_memory_limit;
+
 /// The catalog may use at most `1 / SCRIPT_MEMORY_PART` of `script-memory-limit`.
 const SCRIPT_MEMORY_PART: usize = 4;
 /// The catalog may use at most `1 / USABLE_MEMORY_PART` of the memory of the process.
@@ -35,7 +37,7 @@ impl CatalogBudget {
     /// Returns the whole budget. It applies to entries that a server has already accepted, which
     /// come from the store, a file, a backup or a replication stream.
     pub fn for_stored(data: &Data) -> CatalogBudget {
-        let of_scripts = data.config().hot_settings().script_memory_limit() / SCRIPT_MEMORY_PART;
+        let of_scripts = script_memory_limit(data.config()) / SCRIPT_MEMORY_PART;
         let of_process = data.client_memory().usable_bytes() / USABLE_MEMORY_PART;
         CatalogBudget { bytes: of_process.min(of_scripts as u64) as usize, is_for_client: false }
     }

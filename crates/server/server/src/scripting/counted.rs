@@ -12,6 +12,8 @@ use aryavarth_keyspace::error::CommandError;
 use aryavarth_lua::Interpreter;
 use aryavarth_settings::LiveConfig;
 
+use crate::memory_budget::script_memory_limit;
+
 /// An interpreter's memory usage is rounded up to a multiple of this many bytes, so that most short
 /// scripts do not need to update the shared total.
 const GRANULARITY: usize = 1024;
@@ -34,7 +36,7 @@ pub(super) struct MemoryTrackedInterpreter {
 
 impl MemoryTrackedInterpreter {
     pub fn new(config: &LiveConfig) -> Result<MemoryTrackedInterpreter, CommandError> {
-        MemoryTrackedInterpreter::with_limit(config.hot_settings().script_memory_limit())
+        MemoryTrackedInterpreter::with_limit(script_memory_limit(config))
     }
 
     /// Creates an interpreter that uses at most `limit` bytes.

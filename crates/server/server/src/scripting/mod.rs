@@ -34,6 +34,7 @@ pub(crate) use self::counted::interpreter_memory;
 use self::interpreters::InterpreterPool;
 use self::loading_host::{CancellationCheck, LoadingHost, NEVER_CANCELLED};
 use self::running::RunningScripts;
+use crate::memory_budget::script_memory_limit;
 
 /// Stack size in bytes of the threads that run scripts. It is large because JSON may be nested 1000
 /// levels deep.
@@ -129,7 +130,7 @@ impl Scripting {
             Err(CommandError::Again(_)) if reason == ScriptOrigin::Evaluated => {}
             outcome => outcome?,
         }
-        let limit = config.hot_settings().script_memory_limit();
+        let limit = script_memory_limit(config);
         self.scripts.write().add(&script, reason, limit).map_err(|_| FULL)?;
         Ok(script)
     }
