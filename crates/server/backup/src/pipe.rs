@@ -30,6 +30,7 @@ impl<R: Read, W: Write> PipedStorage<R, W> {
         match &outcome[..] {
             b"ok" => Ok(Some(content)),
             b"none" => Ok(None),
+            b"nodir" => Err(Error::NoDirectory),
             b"url" => Err(Error::Url(text())),
             _ => Err(Error::Storage(text())),
         }
@@ -76,6 +77,7 @@ pub fn serve_storage_requests(
         let (outcome, content) = match answer {
             Ok(Some(content)) => ("ok", content),
             Ok(None) => ("none", Vec::new()),
+            Err(Error::NoDirectory) => ("nodir", Vec::new()),
             Err(Error::Url(text)) => ("url", text.into_bytes()),
             Err(Error::Storage(text)) => ("failed", text.into_bytes()),
             Err(other) => ("failed", other.to_string().into_bytes()),
@@ -125,6 +127,7 @@ mod tests {
         piped.remove("a/long").unwrap();
         assert_eq!(piped.get("a/long").unwrap(), None);
         assert_eq!(piped.list("").unwrap(), ["b/empty"]);
+        assert!(matches!(connect(Err(Error::NoDirectory)).list(""), Err(Error::NoDirectory)));
         assert!(matches!(connect(Err(Error::Url("no".into()))).list(""), Err(Error::Url(_))));
     }
 }

@@ -361,7 +361,7 @@ fn a_graceful_shutdown_writes_the_last_changes() {
         let mut server =
             site.start_standalone(0, &["--backup-to", bucket.url, "--backup-lag", "30m"]);
         if awaits_full_backup {
-            eventually("no full backup", || bucket.path("shard-1/full").exists());
+            eventually("no full backup", || bucket.end().is_some());
         }
         let mut client = connect(&site, 0);
         assert_replies(&mut client, &[("INCR n", "1")]);
@@ -381,7 +381,7 @@ fn a_shutdown_during_an_uncommitted_replacement_backs_up_the_old_data() {
     let bucket = Bucket::new();
     let site = TestCluster::new_unstarted(1, None);
     let mut server = site.start_standalone(0, &["--backup-to", bucket.url, "--backup-lag", "30m"]);
-    eventually("no full backup", || bucket.path("shard-1/full").exists());
+    eventually("no full backup", || bucket.end().is_some());
     let mut client = connect(&site, 0);
     assert_replies(&mut client, &[("SET a 1", "OK")]);
     assert!(!client.query(&["REPLACEDATA", "BEGIN"]).unwrap().has_error());
@@ -395,7 +395,7 @@ fn a_shutdown_fails_if_the_last_changes_cannot_be_backed_up() {
     let site = TestCluster::new_unstarted(1, None);
     let settings = ["--backup-to", bucket.url, "--backup-lag", "30m"];
     let mut server = site.start_standalone(0, &settings);
-    eventually("no full backup", || bucket.path("shard-1/full").exists());
+    eventually("no full backup", || bucket.end().is_some());
     let log = bucket.path("shard-1/log");
     let moved = log.with_extension("moved");
     std::fs::rename(&log, &moved).unwrap();
