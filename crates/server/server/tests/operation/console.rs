@@ -129,6 +129,8 @@ fn keys_and_arguments_need_a_login_and_a_permission() {
         points.filter_map(|point| point[column.unwrap()].as_f64()).collect::<Vec<_>>()
     };
     assert!(values("reads").iter().any(|rate| *rate > 1.0));
+    assert!(values("keyspace_hits").iter().any(|rate| *rate > 1.0));
+    assert!(values("keyspace_misses").iter().all(|rate| *rate < 1.0));
     assert!(values("resident")[0] > 1e6);
 }
 

@@ -82,7 +82,7 @@ function summary(status, nodes, cluster) {
       ["Memory", format.size(newest("needed") ?? status.process.needed_bytes),
         `+ ${format.size(newest("page_cache") ?? status.process.page_cache_bytes)} reclaimable`],
       ["Keyspace hits", format.percent(newest("keyspace_hit_percent")), `misses ${format.rate(newest("keyspace_misses"))}`],
-      ["Served from memory", format.percent(newest("from_memory_percent")), `disk reads ${format.rate(newest("disk_reads"))}`],
+      ["From memory", format.percent(newest("from_memory_percent")), `disk reads ${format.rate(newest("disk_reads"))}`],
       status.cluster ? ["Disk", format.size(newest("log")), `${format.size(store.disk_free_bytes)} free here`]
         : ["Disk", format.size(store.log_bytes), `${format.size(store.disk_free_bytes)} free`],
       ["Clients", format.count(clients.connected), status.cluster ? "on this node" : `of ${format.count(clients.most)}`],
