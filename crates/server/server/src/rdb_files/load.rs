@@ -78,7 +78,8 @@ fn ways_out(error: &RdbError) -> &'static str {
         RdbError::Checksum { .. } => WAYS_OUT,
         _ => {
             "the number of keys in the rest is unknown: to start without this file, move it to \
-             another directory; `aryavarth import FILE` then copies the keys before that place"
+             another directory; `aryavarth --dir NEW import FILE` then copies the keys before \
+             that place"
         }
     }
 }

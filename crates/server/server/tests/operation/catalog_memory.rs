@@ -142,3 +142,18 @@ fn functions_whose_names_differ_in_case_are_found_and_removed_separately() {
     assert_eq!(client.call(&[b"FCALL", b"AB", b"0"]), Reply::Integer(2));
     assert!(ask(client, &["FCALL", "a", "0"]).contains("not found"));
 }
+
+#[test]
+fn the_limits_are_derived_from_the_total_memory() {
+    let server = TestServer::new().set("memory", "64mb").start();
+    let mut client = server.client();
+    assert_eq!(client.info_field("aryavarth_catalog_limit_bytes"), (4 << 20).to_string());
+    for field in ["aryavarth_index_limit_bytes", "aryavarth_memory_budget_bytes"] {
+        eventually(field, || {
+            (1..=64 << 20).contains(&client.info_field(field).parse::<u64>().unwrap())
+        });
+    }
+    let script = "local t = {} for i = 1, 20 do t[i] = ('x'):rep(2^20 + i) end";
+    let reply = ask(&mut client, &["EVAL", script, "0"]);
+    assert!(reply.contains("not enough memory"), "{reply}");
+}
