@@ -36,7 +36,6 @@ const KINDS: &[(&str, &str)] = &[
     ("numbered synonym groups: use FT.SYNUPDATE", "ft.synadd"),
     ("plans of searches", "ft.explain ft.explaincli ft.profile"),
     ("fused rankings: use FT.AGGREGATE with KNN and ADDSCORES", "ft.hybrid"),
-    ("documents within an index: use HSET and HGETALL", "ft.add ft.get"),
     ("moving of slots by clients: shards move by themselves", "migrate restore-asking trimslots"),
     ("planned changes of roles: use CLIENT PAUSE, WAIT and REPLICAOF", "failover"),
 ];

@@ -28,9 +28,9 @@ const REFILL_INTERVAL: usize = 20;
 /// Prefix of the keys that `SORT` may open through a `BY` or `GET` pattern.
 const BY_PATTERN: &str = "weight:";
 /// Commands that declare keys but open none in this test. Scripts only open keys through other
-/// commands, the key of `SPUBLISH` is a channel, `CLUSTER REPAIR` needs a cluster, and `FT.DEL`
-/// needs an index.
-const WITHOUT_KEYS: [&str; 9] = [
+/// commands, the key of `SPUBLISH` is a channel, `CLUSTER REPAIR` needs a cluster, and `FT.ADD`
+/// and `FT.DEL` need an index.
+const WITHOUT_KEYS: [&str; 10] = [
     "eval",
     "evalsha",
     "eval_ro",
@@ -39,6 +39,7 @@ const WITHOUT_KEYS: [&str; 9] = [
     "fcall_ro",
     "spublish",
     "cluster|repair",
+    "ft.add",
     "ft.del",
 ];
 /// The value of a reserved key. No reply may contain it.

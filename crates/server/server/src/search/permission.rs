@@ -168,13 +168,16 @@ impl IndexPermissions {
     }
 }
 
+/// Fails unless the connection has selected the only database that has indexes.
+pub(crate) fn check_database(cx: &ServerContext<'_, '_>) -> CommandResult {
+    if cx.session.database() == Database::FIRST { Ok(()) } else { Err(OTHER_DATABASE) }
+}
+
 /// Fails unless the connection may search an index.
 pub(crate) fn check_access(
     cx: &ServerContext<'_, '_>,
     definition: &IndexDefinition,
 ) -> CommandResult {
-    if cx.session.database() != Database::FIRST {
-        return Err(OTHER_DATABASE);
-    }
+    check_database(cx)?;
     IndexPermissions::from_context(cx).check_read_permission(definition)
 }

@@ -132,6 +132,8 @@ fn shards_answer_as_a_single_server() {
         "FT.SEARCH books fox LIMIT 0 0",
         "FT.AGGREGATE books * GROUPBY 1 @shelf REDUCE AVG 1 @page AS mean SORTBY 1 @shelf",
         "FT.TAGVALS books shelf",
+        "FT.ADD books book:1 1 REPLACE PARTIAL FIELDS shelf moved",
+        "FT.GET books book:1",
     ] {
         let wanted = run_command(&mut single, line);
         (0..3).for_each(|node| assert_eq!(answer(&cluster, node, line), wanted, "{line}"));

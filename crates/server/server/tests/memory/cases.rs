@@ -10,7 +10,7 @@ pub const LONG_ARGUMENT_BYTES: usize = 60_000;
 
 /// Commands that are not measured, because they would stop the server, suspend its replies or
 /// writes, change users, or need a cluster or a search index.
-const UNMEASURED: [&str; 9] = [
+const UNMEASURED: [&str; 10] = [
     "shutdown",
     "replicaof",
     "slaveof",
@@ -19,6 +19,7 @@ const UNMEASURED: [&str; 9] = [
     "client|pause",
     "acl|setuser",
     "cluster|repair",
+    "ft.add",
     "ft.del",
 ];
 

@@ -13,7 +13,7 @@ use aryavarth_resp::{Args, OwnedRequest, Reply, cmd};
 use aryavarth_topology::Database;
 use aryavarth_types::catalog::ConflictPolicy;
 
-use super::{IfMissing, UNKNOWN, find};
+use super::{IfMissing, UNKNOWN, check_index_exists, find, legacy_add};
 use crate::catalog::{Catalog, INDEX_EXISTS, parse_index_entry};
 use crate::command::Command;
 use crate::proxy::replay;
@@ -41,6 +41,12 @@ pub(crate) const COMMANDS: &[Command] = &[
         .keyspace_wide()
         .docs("Removes an index, and its keys unless KEEPDOCS follows", "8.0.0", "O(N) for N keys")
         .deprecated("8.0.0", "`FT.DROPINDEX`"),
+    Command::new("ft.add", legacy_add::add)
+        .arity(-4)
+        .flags("write denyoom")
+        .key(2, "RW update")
+        .docs("Writes a hash, if the index exists", "8.0.0", "O(N) for N fields")
+        .deprecated("8.0.0", "`HSET`"),
     Command::new("ft.del", delete_key)
         .only_removes()
         .arity(-3)
@@ -302,7 +308,7 @@ fn delete_key(
     if args.len() > 3 + usize::from(args.matches_keyword(3, "DD")) {
         return Err(CommandError::Syntax);
     }
-    find(cx, &args[1], UNKNOWN)?;
+    check_index_exists(cx, &args[1])?;
     let exists = cx.data_context().exists(&args[2])?;
     if exists {
         cx.data_context().remove(&args[2]);

@@ -3,16 +3,17 @@
 
 pub(super) mod config;
 pub(super) mod definitions;
+mod legacy_add;
 pub(super) mod queries;
 pub(super) mod word_lists;
 
 use std::sync::Arc;
 
 use aryavarth_indexer::IndexDefinition;
-use aryavarth_keyspace::error::{CommandError, truncate_for_error};
+use aryavarth_keyspace::error::{CommandError, CommandResult, truncate_for_error};
 
 use crate::run::ServerContext;
-use crate::search::permission::check_access;
+use crate::search::permission::{check_access, check_database};
 
 /// Selects the error for a missing index. The wording differs between commands, and clients rely on
 /// the exact text.
@@ -39,6 +40,15 @@ impl IfMissing {
             IfMissing::Text(text) => CommandError::text(text),
         }
     }
+}
+
+/// Fails unless an index or alias exists. This is for commands that only touch the key that they
+/// name, and therefore need no permission for the other keys of the index.
+fn check_index_exists(cx: &mut ServerContext<'_, '_>, name: &[u8]) -> CommandResult {
+    if cx.catalog()?.find_index(name).is_none() {
+        return Err(UNKNOWN.error(name));
+    }
+    check_database(cx)
 }
 
 /// Looks up an index by name or alias, and checks that the user may read its keys.

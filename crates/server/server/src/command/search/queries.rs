@@ -52,7 +52,10 @@ pub(crate) const COMMANDS: &[Command] = &[
         "8.0.0",
         "O(N) for N tags",
     ),
-    reading("ft.mget", get, -3)
+    reading("ft.get", get, 3)
+        .docs("Returns the fields of an indexed key", "8.0.0", "O(N) for N fields")
+        .deprecated("8.0.0", "`HGETALL`"),
+    reading("ft.mget", mget, -3)
         .docs("Returns the fields of indexed keys", "8.0.0", "O(N) for N keys")
         .deprecated("8.0.0", "`HGETALL`"),
     // `FT._PART` runs the local part of a distributed search. It is left out of the `search`
@@ -226,15 +229,33 @@ fn tags(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     )
 }
 
-/// `FT.MGET index key …`
+/// `FT.GET index key`
 fn get(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    let definition = find(cx, &args[1], IfMissing::Text("Unknown Index name"))?;
+    reply_with_documents(cx, definition, args, reply, |_, _| {})
+}
+
+/// `FT.MGET index key …`
+fn mget(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let definition = find(cx, &args[1], IfMissing::NoSuchIndex)?;
+    reply_with_documents(cx, definition, args, reply, |reply, count| reply.array_header(count))
+}
+
+/// Replies with the fields of each key in `args`, or null for a key that is not indexed. `header`
+/// starts the reply, given the number of keys.
+fn reply_with_documents(
+    cx: &mut ServerContext<'_, '_>,
+    definition: Arc<IndexDefinition>,
+    args: Args<'_>,
+    reply: &mut Reply<'_>,
+    header: fn(&mut Reply<'_>, usize),
+) -> CommandResult {
     offload_search(
         cx,
         IndexOperation::Search,
         (definition, args),
         reply,
-        |search, server, reply| {
+        move |search, server, reply| {
             let keys = search.words.args().starting_at(2);
             let count = keys.len().to_string();
             let start =
@@ -245,7 +266,7 @@ fn get(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
             let (request, running) = search.parse(words.args(), server, defaults)?;
             let mut rows = search.find_matches(server, (words.args(), &request), &running)?.rows;
             rows.sort_by(|one, other| one.key.cmp(&other.key));
-            reply.array_header(keys.len());
+            header(reply, keys.len());
             for key in keys.iter() {
                 match rows.binary_search_by(|row| row.key.as_slice().cmp(key)) {
                     Ok(place) => write_field_list(&rows[place], reply),
