@@ -4,32 +4,36 @@
 //! The model has no search support, but it stores the index definitions as function libraries,
 //! which is how an RDB file represents them. The definitions must therefore survive every event,
 //! even one that reloads the data from a Redis server. They are recreated only after a flush.
-//! Before each step, one index is created, altered or dropped.
+//! Before each step, one index is created, altered or dropped. A suggestion dictionary is a sorted
+//! set, so the model holds an ordinary copy of it.
 //!
 //! Without the JSON module the model cannot store JSON, so a few JSON documents are written only to
 //! the deployment under test. The same is done for Bloom [filters](crate::filters).
 
 use std::collections::BTreeMap;
+use std::thread;
 
 use aryavarth_resp::Value;
 
-use crate::client::{Client, CommandArgs, args_with_key, format_reply, split_args};
+use crate::client::{Client, CommandArgs, args_with_key, call, format_reply, split_args};
 use crate::events::UnmodeledKeyPolicy;
 use crate::failure::{Failure, Result, fail_with, retry};
 use crate::script::Step;
 use crate::world::TestEnvironment;
 
-const DEFINITIONS: [&str; 3] = [
+const DEFINITIONS: [&str; 4] = [
     "FT._CREATEIFNX hashes SCHEMA m1 TAG m2 TEXT count NUMERIC a NUMERIC \
      vector VECTOR HNSW 6 TYPE UINT8 DIM 2 DISTANCE_METRIC L2",
     "FT._CREATEIFNX json ON JSON SCHEMA $.id AS id NUMERIC",
     "FT._ALIASADDIFNX documents json",
+    "FT.SYNUPDATE hashes foxes fox vixen",
 ];
+const ALTER: &str = "FT._ALTERIFNX changing SCHEMA ADD count NUMERIC";
 /// A cycle of changes to one index. Each entry consists of a command, the index names and aliases
 /// that exist after that command, and whether the field `count` is indexed at that point.
 const CHANGES: [(&str, &[&str], Count); 6] = [
     ("FT._CREATEIFNX changing SCHEMA m1 TAG", &["changing"], Count::Absent),
-    ("FT._ALTERIFNX changing SCHEMA ADD count NUMERIC", &["changing"], Count::Indexed),
+    (ALTER, &["changing"], Count::Indexed),
     ("FT.ALIASUPDATE other changing", &["changing", "other"], Count::Indexed),
     ("FT._DROPINDEXIFX changing", &[], Count::Absent),
     (
@@ -49,6 +53,7 @@ enum Count {
 /// The hash fields that are read into a [`struct@Hash`].
 const FIELDS: &str = "m1 m2 count a vector";
 const OWN_DOCUMENTS: [&str; 4] = ["{a}own-json0", "{a}own-json1", "{b}own-json", "{c}own-json"];
+const SUGGESTIONS: &str = "{b}suggestions";
 /// The query vector for the nearest-neighbour search.
 const CENTER: &str = "ab";
 
@@ -91,7 +96,11 @@ impl IndexChecker {
     /// instead.
     pub fn prepare_for_step(&mut self, world: &TestEnvironment<'_>, step: &Step) -> Result {
         let change = CHANGES[self.changes % CHANGES.len()].0;
+        if change == ALTER {
+            alter_during_searches(world)?;
+        }
         define(world, &change.split(" ; ").collect::<Vec<_>>())?;
+        ensure_suggestions_exist(world)?;
         self.changes += 1;
         self.steps += 1;
         let mut commands = Vec::new();
@@ -130,6 +139,8 @@ impl IndexChecker {
         }
         let (hashes, mut documents) = read(&mut Client::connect(world.model.port)?)?;
         self.check_changing(world, &hashes)?;
+        retry("the cursor", || check_cursor(world, &hashes))?;
+        retry("the suggestions", || check_suggestions(world))?;
         documents.extend(self.own_documents.clone());
         let (searches, wanted): (Vec<CommandArgs>, Vec<_>) =
             searches(&hashes, &documents).into_iter().unzip();
@@ -182,13 +193,106 @@ impl IndexChecker {
     }
 }
 
+/// Runs [`ALTER`] while another connection searches the same index, which must remain complete.
+fn alter_during_searches(world: &TestEnvironment<'_>) -> Result {
+    let (hashes, _) = read(&mut Client::connect(world.model.port)?)?;
+    let wanted = [hashes.into_iter().map(|it| it.key).collect::<Vec<_>>()];
+    let search = [split_args("FT.SEARCH changing * NOCONTENT LIMIT 0 10000 TIMEOUT 0")];
+    retry("the searches during FT.ALTER", || {
+        let mut searcher = world.site.endpoint().connect()?;
+        let mut writer = world.site.endpoint().connect()?;
+        thread::scope(|scope| {
+            let alter = scope.spawn(move || writer.call(ALTER).map(drop));
+            loop {
+                // The last search starts after the reply, when the new index is being built.
+                let is_last = alter.is_finished();
+                compare(&search, &wanted, &searcher.pipeline_checked(&search)?)?;
+                if is_last {
+                    return alter.join().expect("sending a command does not panic");
+                }
+            }
+        })
+    })
+}
+
+/// Reads all hashes through a cursor in about three pages, and compares their keys and texts.
+fn check_cursor(world: &TestEnvironment<'_>, hashes: &[Hash]) -> Result {
+    let describe =
+        |key: &str, text: &[u8]| format!("{key}={}", format_reply(&Value::Bulk(text.to_vec())));
+    let mut client = world.site.endpoint().connect()?;
+    let count = hashes.len() / 3 + 1;
+    let open =
+        format!("FT.AGGREGATE hashes * TIMEOUT 0 LOAD 2 @__key @m2 WITHCURSOR COUNT {count}");
+    let mut page = client.call(&open)?;
+    let mut found = Vec::new();
+    loop {
+        let [rows, Value::Integer(cursor)] = page.elements() else {
+            return fail_with(format!("malformed page: {}", format_reply(&page)));
+        };
+        found.extend(rows.elements().iter().skip(1).map(|it| {
+            describe(&format_reply(it.field("__key")), it.field("m2").bytes().unwrap_or_default())
+        }));
+        if *cursor == 0 || found.len() > hashes.len() {
+            break;
+        }
+        // An error restarts the check, because a cursor does not survive a change of leader.
+        let next = format!("FT.CURSOR READ hashes {cursor}");
+        page = client.call(&next).map_err(Failure::into_transient)?;
+    }
+    let mut wanted: Vec<String> = hashes.iter().map(|it| describe(&it.key, &it.text)).collect();
+    wanted.sort();
+    found.sort();
+    if found != wanted {
+        return fail_with(format!("cursor: wanted {wanted:?}, found {found:?}"));
+    }
+    Ok(())
+}
+
+fn model_has_suggestions(world: &TestEnvironment<'_>) -> Result<bool> {
+    Ok(call(world.model.port, &format!("EXISTS {SUGGESTIONS}"))? == Value::Integer(1))
+}
+
+/// Creates the suggestion dictionary and copies it to the model, unless the model still has it.
+fn ensure_suggestions_exist(world: &TestEnvironment<'_>) -> Result {
+    if model_has_suggestions(world)? {
+        return Ok(());
+    }
+    let lines = [
+        "FT.SUGADD ? foal 1 PAYLOAD young",
+        "FT.SUGADD ? Fox 9 PAYLOAD red",
+        "FT.SUGADD ? fog 5",
+        "FT.SUGDEL ? fog",
+        "DUMP ?",
+    ];
+    let commands = lines.map(|line| args_with_key(line, SUGGESTIONS.as_bytes()));
+    let replies = world.site.endpoint().connect()?.pipeline_checked(&commands)?;
+    let dump = replies.last().and_then(Value::bytes).unwrap_or_default();
+    let restore = args_with_key(&format!("RESTORE {SUGGESTIONS} 0 ?"), dump);
+    Client::connect(world.model.port)?.pipeline_checked(&[restore]).map(drop)
+}
+
+/// Checks that the dictionary still completes a prefix, unless the step has removed its key.
+fn check_suggestions(world: &TestEnvironment<'_>) -> Result {
+    if !model_has_suggestions(world)? {
+        return Ok(());
+    }
+    let wanted = "[Fox red foal young]";
+    let line = format!("FT.SUGGET {SUGGESTIONS} fo WITHPAYLOADS");
+    let found = format_reply(&world.site.endpoint().connect()?.call(&line)?);
+    if found != wanted {
+        return fail_with(format!("suggestions: wanted {wanted}, found {found}"));
+    }
+    Ok(())
+}
+
 fn compare(searches: &[CommandArgs], wanted: &[Vec<String>], found: &[Value]) -> Result {
     for ((search, mut wanted), found) in searches.iter().zip(wanted.to_vec()).zip(found) {
         let mut found: Vec<String> = found.elements().iter().skip(1).map(row).collect();
-        // Keys with equal distances have no order, so only the distances are compared.
+        // Keys with equal distances have no order, so only the returned values are compared.
         if search.contains(&b"RETURN".to_vec()) {
             found = found.into_iter().skip(1).step_by(2).collect();
-        } else {
+        }
+        if !search.contains(&b"SORTBY".to_vec()) {
             found.sort();
             wanted.sort();
         }
@@ -223,15 +327,25 @@ fn define(world: &TestEnvironment<'_>, changes: &[&str]) -> Result {
 fn library_of(definition: &Value) -> Option<String> {
     let words = definition.elements().iter().filter_map(Value::bytes);
     let words: Vec<_> = words.map(String::from_utf8_lossy).collect();
-    let [name, count, rest @ ..] = &words[..] else { return None };
+    let (name, rest) = words.split_first()?;
+    let (synonyms, rest) = match rest {
+        [keyword, count, rest @ ..] if keyword == "SYNONYMS" => {
+            rest.split_at_checked(count.parse().ok()?)?
+        }
+        _ => rest.split_at(0),
+    };
+    let synonyms: Vec<String> = synonyms.iter().map(|word| format!("{word:?}")).collect();
+    let (count, rest) = rest.split_first()?;
     let rest: Vec<String> = rest.iter().map(|word| format!("{word:?}")).collect();
     let (aliases, schema) = rest.split_at_checked(count.parse().ok()?)?;
     Some(format!(
         "#!lua name=aryavarth_index_{name}\nlocal aliases = {{{}}}\n\
          local command = {{\"FT.CREATE\", {name:?}, {}}}\n\
+         local synonyms = {{{}}}\n\
          redis.register_function('aryavarth_index_{name}', function() return command end)",
         aliases.join(", "),
-        schema.join(", ")
+        schema.join(", "),
+        synonyms.join(", ")
     ))
 }
 
@@ -240,7 +354,7 @@ fn row(reply: &Value) -> String {
     format_reply(reply.elements().last().unwrap_or(reply))
 }
 
-/// Returns the search commands to run, each with its expected keys or distances.
+/// Returns the search commands to run, each with its expected keys or returned values.
 fn searches(hashes: &[Hash], documents: &Documents) -> Vec<(CommandArgs, Vec<String>)> {
     let search = |index: &str, query: &str, options: &str| {
         let line = format!("FT.SEARCH {index} ? {options} LIMIT 0 10000 DIALECT 2 TIMEOUT 0");
@@ -257,10 +371,14 @@ fn searches(hashes: &[Hash], documents: &Documents) -> Vec<(CommandArgs, Vec<Str
     let mut distances: Vec<i64> = hashes.iter().filter_map(|it| it.distance).collect();
     distances.sort_unstable();
     let nearest = format!("PARAMS 2 center {CENTER} SORTBY distance RETURN 1 distance");
+    let foxes = hashes.iter().filter(|it| has(&it.text, b"fox"));
+    let marked = foxes.map(|it| String::from_utf8_lossy(&it.text).replace("fox", "<b>fox</b>"));
     vec![
         of_hashes("*", &|_| true),
         of_hashes("@m1:{ann}", &|it| has(&it.tags, b"ann")),
         of_hashes("@m2:fox", &|it| has(&it.text, b"fox")),
+        of_hashes("@m2:vixen", &|it| has(&it.text, b"fox")),
+        (search("hashes", "@m2:fox", "RETURN 1 m2 HIGHLIGHT"), marked.collect()),
         of_hashes("@count:[1 5] | -@m1:{12}", &|it| {
             it.count.is_some_and(|count| (1.0..=5.0).contains(&count)) || !has(&it.tags, b"12")
         }),
