@@ -12,6 +12,8 @@
 //! | `@dump:COMMAND:N` | what `DUMP` returns after `SADD`, `RPUSH`, `HSET` or `ZADD` of N elements |
 //! | `@library:NAME:N` | a library whose function returns N |
 //! | `@script` | a script that runs its arguments as a command |
+//!
+//! A command that is prefixed with `@times:N` is repeated N times, with a counter in place of `%`.
 
 use crate::client::{Client, CommandArgs, split_args};
 use crate::failure::{Result, fail_with};
@@ -19,11 +21,20 @@ use crate::failure::{Result, fail_with};
 /// Expands a script line into commands. `reference_port` is the port of the server used to create
 /// `DUMP` payloads.
 pub fn expand_script_line(line: &str, reference_port: u16) -> Result<Vec<CommandArgs>> {
-    let command = |text: &str| {
+    let command = |text: String| {
         let expanded = text.split_whitespace().map(|word| expand_word(word, reference_port));
         Ok(expanded.collect::<Result<Vec<CommandArgs>>>()?.concat())
     };
-    line.split(" ; ").map(command).collect()
+    line.split(" ; ").flat_map(expand_repetition).map(command).collect()
+}
+
+fn expand_repetition(text: &str) -> Vec<String> {
+    if let Some((count, command)) = text.strip_prefix("@times:").and_then(|it| it.split_once(' '))
+        && let Ok(count) = count.parse::<usize>()
+    {
+        return (0..count).map(|at| command.replace('%', &at.to_string())).collect();
+    }
+    vec![text.to_owned()]
 }
 
 fn expand_word(word: &str, model: u16) -> Result<CommandArgs> {
