@@ -3,16 +3,17 @@
 # Builds target/artifacts, and runs each artifact on a system without a Rust toolchain.
 release() {
     need_containers
-    need_programs mmdebstrap strip:binutils python3 gcc
+    need_programs mmdebstrap strip:binutils python3 pip3:python3-pip npm gcc
     need_conda helm kubernetes-helm
-    install_once minimal-debian minimal_debian "$TOOLS/minimal-debian"
+    install_once minimal-debian minimal_debian "$TOOLS/minimal-debian" redis-server,python3-venv,nodejs
     PATH=$TOOLS/helm/bin:$PATH
     deploy/release
     deploy/test-release "$TARGET/artifacts" "$TOOLS/minimal-debian/system.tar"
 }
 
+# minimal_debian FOLDER PACKAGES
 minimal_debian() {
-    mkdir "$1" && mmdebstrap --variant=apt --include=redis-server bookworm "$1/system.tar" http://deb.debian.org/debian
+    mkdir "$1" && mmdebstrap --variant=apt --include="$2" bookworm "$1/system.tar" http://deb.debian.org/debian
 }
 
 # Checks that the library builds from the files that would be published to crates.io.
@@ -44,5 +45,6 @@ workflows() {
     PATH=$TOOLS/actionlint/bin:$PATH
     actionlint -verbose .github/workflows/*.yml
     shellcheck --external-sources --source-path deploy deploy/profile-guided-{build,rustc} \
+        deploy/{wheel,npm-package,packages/supervise.sh} \
         deploy/{release,archive,debian-package,fill-root,licenses,shipped.sh,test-release,test-installation}
 }

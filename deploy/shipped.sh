@@ -1,4 +1,4 @@
-# Helpers sourced by `release`, `profile-guided-build`, `archive`, `debian-package` and `image`.
+# Helpers sourced by the scripts that build and test the release artifacts.
 # shellcheck shell=bash disable=SC2034
 
 deploy=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
@@ -39,14 +39,34 @@ link_redis_names() {
     done
 }
 
-# install_documents FOLDER
+# install_licenses PROGRAMS FOLDER: the programs of an unpacked archive come with their list of
+# licenses, so they can be repackaged without Rust.
+install_licenses() {
+    install -D -m 0644 -t "$2" "$deploy"/../LICENSE*
+    if [[ -f $1/../THIRD-PARTY-LICENSES ]]; then
+        cat "$1/../THIRD-PARTY-LICENSES"
+    else
+        "$deploy/licenses"
+    fi >"$2/THIRD-PARTY-LICENSES"
+}
+
+# install_documents PROGRAMS FOLDER
 install_documents() {
-    mkdir -p "$1"
-    install -m 0644 "$deploy/README.md" "$deploy"/../{CHANGELOG.md,LICENSE*} "$1/"
-    "$deploy/licenses" >"$1/THIRD-PARTY-LICENSES"
+    install_licenses "$1" "$2"
+    install -m 0644 "$deploy/README.md" "$deploy/../CHANGELOG.md" "$2/"
+}
+
+# architecture_of PROGRAMS: prints the architecture in their ELF headers, as `uname -m` names it.
+architecture_of() {
+    case $(LC_ALL=C readelf --file-header "$1"/aryavarth{,-server} | sed -n 's/^ *Machine:.* //p' | xargs) in
+    'X86-64 X86-64') echo x86_64 ;;
+    'AArch64 AArch64') echo aarch64 ;;
+    *) fail "$1 must contain aryavarth and aryavarth-server, both for x86-64 or both for arm64" ;;
+    esac
 }
 
 # needed_glibc FOLDER: the oldest version that has all symbols of the programs. Nothing for static programs.
 needed_glibc() {
-    { objdump -T "$1"/aryavarth{,-server} 2>/dev/null || true; } | sed -nE 's/.*GLIBC_([0-9.]+).*/\1/p' | sort -uV | tail -n 1
+    readelf --version-info --wide "$1"/aryavarth{,-server} |
+        sed -nE 's/GLIBC_ABI_DT_RELR/GLIBC_2.36/; s/.*GLIBC_([0-9]+\.[0-9]+).*/\1/p' | sort -uV | tail -n 1
 }
