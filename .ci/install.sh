@@ -146,12 +146,22 @@ need_redis_client_gem() {
     export GEM_PATH
 }
 
-# unpack_debian FOLDER SUITE PACKAGE
+# Unpacks Debian's Rust compiler for x86-64, with its standard library for arm64. Installing it would conflict with rustup.
+need_debian_rust() {
+    need_debian libedit2 libxml2 libz3-4
+    install_once debian-rust unpack_debian "$TOOLS/debian-rust" bookworm \
+        rustc-web libllvm22 libstd-rust-web-1.96 libstd-rust-web-dev:{amd64,arm64}
+}
+
+# unpack_debian FOLDER SUITE PACKAGE[:ARCHITECTURE]…
 unpack_debian() (
+    local package source='deb [arch=amd64,arm64 signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org'
     local options=(-o "Dir::Etc::SourceList=$1/sources.list" -o Dir::Etc::SourceParts=/dev/null
-        -o "Dir::State::Lists=$1/lists" -o "Dir::Cache=$1")
+        -o "Dir::State::Lists=$1/lists" -o "Dir::Cache=$1" -o APT::Architectures=amd64,arm64)
     mkdir -p "$1/lists/partial" && cd "$1" &&
-        echo "deb [signed-by=/usr/share/keyrings/debian-archive-keyring.gpg] http://deb.debian.org/debian $2 main" \
-            >sources.list &&
-        apt-get "${options[@]}" update && apt-get "${options[@]}" download "$3" && dpkg-deb --extract "$3"_*.deb .
+        printf '%s\n' "$source/debian $2 main" "$source/debian-security $2-security main" >sources.list &&
+        apt-get "${options[@]}" update && apt-get "${options[@]}" download "${@:3}" || return
+    for package in ./*.deb; do
+        dpkg-deb --extract "$package" . || return
+    done
 )

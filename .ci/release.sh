@@ -16,6 +16,19 @@ minimal_debian() {
     mkdir "$1" && mmdebstrap --variant=apt --include="$2" bookworm "$1/system.tar" http://deb.debian.org/debian
 }
 
+# Cross-compiles the engine's tests and the golden scripts, and runs them under qemu-user. The emulator keeps the host's
+# stronger memory ordering, so this step cannot find a missing barrier.
+arm64() {
+    need_programs python3
+    deploy/arm64 true || cannot_run "programs for arm64 cannot be built or emulated here"
+    # Emulation is slow, so the tests run a sample of their cases, on no more threads than there are cores.
+    unset TEST_DEPTH
+    RUST_TEST_THREADS=$(nproc)
+    export RUST_TEST_THREADS
+    must_test deploy/arm64 cargo test --locked --package aryavarth --tests --no-fail-fast
+    must_test deploy/arm64 cargo test --locked --package aryavarth-server --test golden
+}
+
 # Checks that the library builds from the files that would be published to crates.io.
 library_package() {
     cargo package --package aryavarth --locked --allow-dirty --features lz4,zstd --target-dir "$TARGET/library"
@@ -45,6 +58,6 @@ workflows() {
     PATH=$TOOLS/actionlint/bin:$PATH
     actionlint -verbose .github/workflows/*.yml
     shellcheck --external-sources --source-path deploy deploy/profile-guided-{build,rustc} \
-        deploy/{wheel,npm-package,packages/supervise.sh} \
+        deploy/{arm64,portable-cc,wheel,npm-package,packages/supervise.sh} \
         deploy/{release,archive,debian-package,fill-root,licenses,shipped.sh,test-release,test-installation}
 }

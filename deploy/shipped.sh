@@ -5,6 +5,7 @@ deploy=$(dirname "$(realpath "${BASH_SOURCE[0]}")")
 target=$(realpath -m "${CARGO_TARGET_DIR:-$deploy/../target}")
 version=$(sed -n '/^\[workspace.package\]/,/^\[/s/^version = "\(.*\)"/\1/p' "$deploy/../Cargo.toml")
 platform=$(uname -m)-linux
+oldest_glibc=2.28
 umask 022
 
 fail() {
@@ -20,12 +21,13 @@ usage() {
 
 # install_programs PROGRAMS FOLDER: copies both programs without their symbols.
 install_programs() {
-    local program
+    local program architecture
+    architecture=$(architecture_of "$1")
     mkdir -p "$2"
     for program in aryavarth aryavarth-server; do
         [[ -x $1/$program ]] || fail "$1/$program is missing: run cargo build --profile dist"
         [[ $("$1/$program" --version) == *" $version" ]] || fail "$1/$program is not of version $version: build it again"
-        strip -o "$2/$program" "$1/$program"
+        "$architecture-linux-gnu-strip" -o "$2/$program" "$1/$program"
     done
 }
 
@@ -69,4 +71,24 @@ architecture_of() {
 needed_glibc() {
     readelf --version-info --wide "$1"/aryavarth{,-server} |
         sed -nE 's/GLIBC_ABI_DT_RELR/GLIBC_2.36/; s/.*GLIBC_([0-9]+\.[0-9]+).*/\1/p' | sort -uV | tail -n 1
+}
+
+# check_glibc PROGRAMS: fails if they would not run on the oldest glibc that we support.
+check_glibc() {
+    local needed
+    needed=$(needed_glibc "$1")
+    printf '%s\n' "$needed" "$oldest_glibc" | sort --version-sort --check=quiet ||
+        fail "the programs in $1 need glibc $needed, but must run on $oldest_glibc"
+}
+
+# install_tool FUNCTION ARGUMENT…: calls a function of .ci/install.sh.
+install_tool() {
+    PYTHONPATH=$deploy/../bench python3 -c 'import sys, suite.tools; suite.tools.install(*sys.argv[1:])' "$@" >&2
+}
+
+# need_sysroot ARCHITECTURE: installs the oldest glibc that we support, for use by portable-cc.
+need_sysroot() {
+    install_tool need_conda "sysroot-$1" "sysroot_linux-${1#x86_}=$oldest_glibc"
+    export PORTABLE_ARCHITECTURE=$1
+    export PORTABLE_SYSROOT=$target/tools/sysroot-$1/$1-conda-linux-gnu/sysroot
 }

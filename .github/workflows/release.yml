@@ -18,7 +18,7 @@ jobs:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 120
-    # Debian 12 decides which glibc the programs need. The test of the artifacts needs namespaces and mounts.
+    # The image gets its shell and libraries from Debian 12. The test of the artifacts needs namespaces and mounts.
     container:
       image: rust:1-bookworm
       options: --privileged --tmpfs /tmp:exec,dev,suid
