@@ -18,6 +18,7 @@ use aryavarth_keyspace::handles::batch_limits::WRITE_TOO_LARGE;
 use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_keyspace::handles::sequence;
 use aryavarth_resp::{Args, Arguments, Reply};
+use aryavarth_topology::{Slot, hash_tag};
 use aryavarth_types::list::{List, ListEnd};
 use aryavarth_types::score;
 use aryavarth_types::types::ValueType;
@@ -124,6 +125,7 @@ impl<'a> Options<'a> {
             // key.
             target: target(&args).and_then(|number| args.get(number)),
         };
+        let slot = cx.is_sharded().then(|| Slot::for_key(&args[1]));
         let mut number = 2;
         while number < args.len() {
             let value = args.get(number + 1);
@@ -144,12 +146,12 @@ impl<'a> Options<'a> {
                 number += 1;
             } else if let Some(pattern) = value.filter(|_| args.matches_keyword(number, "BY")) {
                 if pattern.contains(&b'*') {
-                    expect_access(cx, args, "BY")?;
+                    expect_access(cx, args, "BY", pattern, slot)?;
                 }
                 options.by = Some(pattern);
                 number += 1;
             } else if let Some(pattern) = value.filter(|_| args.matches_keyword(number, "GET")) {
-                expect_access(cx, args, "GET")?;
+                expect_access(cx, args, "GET", pattern, slot)?;
                 options.get.push(pattern);
                 number += 1;
             } else {
@@ -169,10 +171,16 @@ impl<'a> Options<'a> {
 }
 
 /// Checks that an option which can read arbitrary keys is allowed. It needs read permission for all
-/// keys, and is rejected in a sharded cluster, where the keys may be on other nodes.
-fn expect_access(cx: &Context<'_, '_>, args: Args<'_>, option: &str) -> CommandResult {
-    let reason = if cx.is_sharded() {
-        "in Cluster mode."
+/// keys, and in a sharded cluster its pattern must stay within the `slot` of the sorted key.
+fn expect_access(
+    cx: &Context<'_, '_>,
+    args: Args<'_>,
+    option: &str,
+    pattern: &[u8],
+    slot: Option<Slot>,
+) -> CommandResult {
+    let reason = if slot.is_some() && pattern != b"#" && pattern_slot(pattern) != slot {
+        "in Cluster mode when keys formed by the pattern may be in different slots."
     } else if !cx.caller.login.cached_user().permits_reading_all_keys(cx.spec, &args, cx.database())
     {
         "due to insufficient ACL permissions."
@@ -180,6 +188,14 @@ fn expect_access(cx: &Context<'_, '_>, args: Args<'_>, option: &str) -> CommandR
         return Ok(());
     };
     Err(CommandError::new(format!("ERR {option} option of SORT denied {reason}")))
+}
+
+/// Returns the slot of all keys that `pattern` can form, or `None` if a wildcard precedes the end
+/// of its hash tag. As in Redis, every glob character counts, although `SORT` replaces only `*`.
+fn pattern_slot(pattern: &[u8]) -> Option<Slot> {
+    let prefix = pattern.split(|byte| b"*?[\\".contains(byte)).next()?;
+    let has_tag = hash_tag(prefix).len() < prefix.len();
+    (has_tag || prefix.len() == pattern.len()).then(|| Slot::for_key(prefix))
 }
 
 /// Resolves a `BY` or `GET` pattern by substituting `element` for the first `*` and reading that

@@ -68,18 +68,26 @@ impl OffloadedRequest for LongCommand {
     const MODE: CommandMode = CommandMode::Single;
 
     fn locks(&self, data: &Data, queue_id: QueueId) -> LockPlan {
+        let names_keys = self.spec.key_names(&self.request.args()).next().is_some();
+        // In a cluster, the patterns of `SORT` stay within the slot of its key.
+        let stays_in_shard = names_keys && data.is_sharded();
         let isolation = if self.writes() {
             Isolation::LockAndSnapshot
         } else if self.spec.is_about_server {
             Isolation::Leadership
-        } else if self.has_other_keys {
+        } else if self.has_other_keys && !stays_in_shard {
             Isolation::Snapshot(data.queue_ids())
         } else {
             Isolation::Snapshot(QueueIds::single(queue_id))
         };
-        let names_keys = self.spec.key_names(&self.request.args()).next().is_some();
         let are_keys_known = names_keys && !self.has_other_keys;
-        let scope = if are_keys_known { LockScope::KeysOfDatabase } else { LockScope::AllShards };
+        let scope = if are_keys_known {
+            LockScope::KeysOfDatabase
+        } else if stays_in_shard {
+            LockScope::Shard
+        } else {
+            LockScope::AllShards
+        };
         LockPlan::new(isolation, scope)
     }
 
