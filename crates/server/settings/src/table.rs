@@ -175,8 +175,8 @@ settings! {
         "maxmemory" maxmemory: Bytes = Bytes(0), [0, i64::MAX] "", Live;
         /// Which keys to evict above `maxmemory`. The candidates are all keys (allkeys) or those
         /// with an expiry (volatile), chosen by least recent use (lru), least frequent use (lfu),
-        /// nearest expiry (ttl) or at random (random). noeviction instead rejects commands that add
-        /// data with `-OOM`
+        /// nearest expiry (ttl), oldest write (lrm) or at random (random). noeviction instead
+        /// rejects commands that add data with `-OOM`
         "maxmemory-policy" maxmemory_policy: EvictionPolicy = EvictionPolicy::NoEviction, Live;
         /// How long changes stay readable with `CHANGES`; 0s disables the change stream. Use the
         /// same value on all nodes

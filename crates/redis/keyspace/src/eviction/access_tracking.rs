@@ -4,6 +4,7 @@
 //! ```text
 //!  lru, ttl, random   a coarse timestamp; 31 is now
 //!  lfu                a logarithmic counter
+//!  lrm                unused, because sequence numbers already order the writes
 //! ```
 //!
 //! Five bits cannot hold a timestamp, so a mark identifies the period in which the key was last
@@ -43,6 +44,8 @@ pub enum AccessTrackingMode {
     Times,
     /// Track how frequently each key is accessed, for LFU eviction.
     Counts,
+    /// Track only when each key was last modified, for LRM eviction.
+    WriteTimes,
 }
 
 impl AccessTrackingMode {
@@ -50,6 +53,9 @@ impl AccessTrackingMode {
         match policy {
             EvictionPolicy::NoEviction => AccessTrackingMode::Nothing,
             EvictionPolicy::AllKeysLfu | EvictionPolicy::VolatileLfu => AccessTrackingMode::Counts,
+            EvictionPolicy::AllKeysLrm | EvictionPolicy::VolatileLrm => {
+                AccessTrackingMode::WriteTimes
+            }
             _ => AccessTrackingMode::Times,
         }
     }
@@ -117,7 +123,8 @@ impl AccessTracker {
         match self.kept.load(Ordering::Relaxed) {
             0 => AccessTrackingMode::Nothing,
             1 => AccessTrackingMode::Times,
-            _ => AccessTrackingMode::Counts,
+            2 => AccessTrackingMode::Counts,
+            _ => AccessTrackingMode::WriteTimes,
         }
     }
 
@@ -125,7 +132,7 @@ impl AccessTracker {
     #[inline]
     pub fn record_access(&self, keyspace: &Keyspace, key: &[u8]) {
         match self.tracking_mode() {
-            AccessTrackingMode::Nothing => {}
+            AccessTrackingMode::Nothing | AccessTrackingMode::WriteTimes => {}
             AccessTrackingMode::Times => {
                 if !self.has_present.load(Ordering::Relaxed) {
                     self.has_present.store(true, Ordering::Relaxed);
@@ -161,7 +168,7 @@ impl AccessTracker {
         }
         let new = match self.tracking_mode() {
             AccessTrackingMode::Nothing => return,
-            AccessTrackingMode::Times => {
+            AccessTrackingMode::Times | AccessTrackingMode::WriteTimes => {
                 let version = store.last_version();
                 if history.writes.points().last().is_none_or(|last| last.value != version) {
                     history.writes.add(now, version);

@@ -3,6 +3,7 @@
 //! | policy | ordered by | ties broken by |
 //! |---|---|---|
 //! | lru | the last read or write | the last write |
+//! | lrm | the last write | |
 //! | lfu | the access counter | the last write |
 //! | ttl | the expiration time | the last write |
 //! | random | a random number | |
@@ -36,8 +37,11 @@ impl EvictionRanker {
 
     /// Returns whether the policy evicts only keys that have an expiration time.
     pub fn evicts_only_volatile_keys(&self) -> bool {
-        use EvictionPolicy::{VolatileLfu, VolatileLru, VolatileRandom, VolatileTtl};
-        matches!(self.policy, VolatileLfu | VolatileLru | VolatileRandom | VolatileTtl)
+        use EvictionPolicy::{VolatileLfu, VolatileLrm, VolatileLru, VolatileRandom, VolatileTtl};
+        matches!(
+            self.policy,
+            VolatileLfu | VolatileLrm | VolatileLru | VolatileRandom | VolatileTtl
+        )
     }
 
     pub fn rank(
@@ -47,8 +51,8 @@ impl EvictionRanker {
         deadline: Option<UnixMillis>,
     ) -> EvictionRank {
         use EvictionPolicy::{
-            AllKeysLfu, AllKeysLru, AllKeysRandom, NoEviction, VolatileLfu, VolatileLru,
-            VolatileRandom, VolatileTtl,
+            AllKeysLfu, AllKeysLrm, AllKeysLru, AllKeysRandom, NoEviction, VolatileLfu,
+            VolatileLrm, VolatileLru, VolatileRandom, VolatileTtl,
         };
         let [first, second] = match self.policy {
             AllKeysLru | VolatileLru => {
@@ -58,6 +62,7 @@ impl EvictionRanker {
                 [write_sequence.max(moment.last_version).0, moment.began]
             }
             AllKeysLfu | VolatileLfu => [u64::from(access_mark), 0],
+            AllKeysLrm | VolatileLrm => [write_sequence.0, 0],
             VolatileTtl => [deadline.map_or(u64::MAX, |at| at.0), 0],
             AllKeysRandom | VolatileRandom | NoEviction => [fastrand::u64(..), 0],
         };

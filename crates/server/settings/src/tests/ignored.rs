@@ -15,7 +15,7 @@ const CLUSTER: &str = "--cluster-enabled yes";
 
 /// Configurations that must be rejected. Each tuple holds the other options in effect, the name of
 /// the option under test, and its rejected value.
-const REFUSED: [(&str, &str, &str); 20] = [
+const REFUSED: [(&str, &str, &str); 19] = [
     ("", "replica-read-only", "no"),
     ("", "import-mode", "yes"),
     ("", "lua-enable-deprecated-api", "yes"),
@@ -25,7 +25,6 @@ const REFUSED: [(&str, &str, &str); 20] = [
     ("", "locale-collate", "de_DE.UTF-8"),
     ("", "stream-node-max-entries", "0"),
     ("", "stream-node-max-bytes", "8192"),
-    ("", "maxmemory-policy", "allkeys-lrm"),
     ("--tls-replication yes", "tls-ca-cert-dir", "/own"),
     (CLUSTER, "cluster-allow-reads-when-down", "yes"),
     (CLUSTER, "cluster-replica-no-failover", "yes"),
@@ -69,6 +68,7 @@ fn unsupported_values_are_rejected_at_startup_and_at_runtime() {
 #[test]
 fn a_value_that_the_server_honors_is_accepted() {
     for line in [
+        "--maxmemory-policy allkeys-lrm",
         "--locale-collate C.UTF-8 --tls-ca-cert-dir /own --notify-keyspace-events Ea",
         "--cluster-replica-no-failover yes --cluster-announce-port 7 --tls-cluster yes",
         "--cluster-enabled yes --cluster-databases 16 --tls-cluster no --cluster-announce-port 6379",

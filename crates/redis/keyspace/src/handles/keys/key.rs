@@ -7,6 +7,7 @@ use aryavarth::{EntryRef, UnixMillis, ValueTag};
 use aryavarth_resp::Reply;
 use aryavarth_settings::{KeyEvents, RdbFormat};
 use aryavarth_topology::{Database, Slot};
+use aryavarth_types::elements::CollectionId;
 use aryavarth_types::module::ModuleValueHeader;
 use aryavarth_types::rdb;
 use aryavarth_types::time_to_live::CurrentTime;
@@ -254,14 +255,23 @@ impl KeyHandle<'_, '_, '_> {
         lfu_counter(self.cx.keyspace().key_mark(self.key))
     }
 
-    /// Returns the time since the key was last accessed, or zero if the eviction policy does not
-    /// track access times.
+    /// Returns the time since the key was last accessed, or modified under an LRM policy. It is
+    /// zero if the eviction policy tracks no times.
     pub fn idle_time(&mut self) -> Result<Option<Duration>, CommandError> {
         let uses = &self.cx.data().eviction.uses;
         let keyspace = self.cx.keyspace();
-        let version = self.cx.read_value_prefix(self.key, |entry, _| entry.version)?;
-        Ok(version.map(|version| match uses.tracking_mode() {
-            AccessTrackingMode::Times => uses.idle_time(keyspace.key_mark(self.key), version),
+        let found = self.cx.read_value_prefix(self.key, |entry, _| (entry.version, entry.tag))?;
+        let Some((mut version, tag)) = found else { return Ok(None) };
+        // Writing an element of a committed large collection does not change its key's version.
+        if is_root(tag) && version.0 > 0 {
+            let id = self.cx.look_up(self.key, |it| CollectionId::from_record(it.tag, it.value))?;
+            let usage = id.flatten().and_then(|id| self.cx.data().limit.size.collection_usage(id));
+            version = version.max(usage.unwrap_or_default().version);
+        }
+        Ok(Some(match uses.tracking_mode() {
+            AccessTrackingMode::Times | AccessTrackingMode::WriteTimes => {
+                uses.idle_time(keyspace.key_mark(self.key), version)
+            }
             AccessTrackingMode::Nothing | AccessTrackingMode::Counts => Duration::ZERO,
         }))
     }
