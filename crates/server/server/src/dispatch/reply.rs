@@ -114,9 +114,6 @@ impl RequestExecutor<'_> {
     ) -> ConnectionAction {
         match after {
             None => ConnectionAction::Next,
-            Some(DeferredWork::Until(moment)) => {
-                ConnectionAction::Blocked(WaitCondition::Until(moment))
-            }
             // The client has already received an error reply, so it must not block.
             Some(DeferredWork::Keys(_)) if outcome == CommandOutcome::Failed => {
                 ConnectionAction::Next

@@ -2,7 +2,6 @@
 //! that data commands get.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use aryavarth_acl::spec::CommandSpec;
 use aryavarth_connections::session::Session;
@@ -128,10 +127,5 @@ impl<'c, 's> ServerContext<'c, 's> {
         job: impl FnOnce(&Arc<Server>) -> CommandResult + Send + 'static,
     ) -> CommandResult {
         self.offload(reply, |server, reply| job(server).map(|()| reply.ok()))
-    }
-
-    /// Blocks the connection for `duration` after this command's reply.
-    pub fn block_for(&mut self, duration: Duration) {
-        self.after = Some(DeferredWork::Until(aryavarth_base::clock::monotonic_now() + duration));
     }
 }

@@ -114,9 +114,7 @@ impl OffloadedRequest for LongCommand {
         match cx.after.take() {
             None => Ok(None),
             Some(DeferredWork::Job(job)) => Ok(Some(job)),
-            Some(DeferredWork::Task | DeferredWork::Until(_) | DeferredWork::Keys(_)) => {
-                Err(KEYS_CHANGED)
-            }
+            Some(DeferredWork::Task | DeferredWork::Keys(_)) => Err(KEYS_CHANGED),
         }
     }
 }

@@ -17,6 +17,7 @@ mod index_limit;
 mod info;
 mod key_counts;
 mod key_permissions;
+mod latency_events;
 mod long_work;
 mod maxmemory;
 mod old_indexes;

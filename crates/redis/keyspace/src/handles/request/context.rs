@@ -10,8 +10,6 @@
 //! earlier reply on its connection is still waiting for a batch. Its own reply is then held until
 //! the writes that it saw have committed.
 
-use std::time::Duration;
-
 use aryavarth::{
     EntryRef, Keyspace, KeyspaceNumber, Operation, Sequence, UnixMillis, ValueTag, WriteEffect,
 };
@@ -113,8 +111,6 @@ pub enum DeferredWork<J = Job> {
     Job(J),
     /// An asynchronous task is already running and will write the reply.
     Task,
-    /// The reply is written, but the connection stays blocked until this monotonic time.
-    Until(Duration),
     /// The command is blocked, and runs again after a write to one of its keys.
     Keys(Box<AwaitedKeys>),
 }
@@ -126,7 +122,6 @@ impl<J> DeferredWork<J> {
         match self {
             DeferredWork::Job(job) => DeferredWork::Job(convert(job)),
             DeferredWork::Task => DeferredWork::Task,
-            DeferredWork::Until(until) => DeferredWork::Until(until),
             DeferredWork::Keys(keys) => DeferredWork::Keys(keys),
         }
     }

@@ -3,6 +3,8 @@
 
 mod populate;
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth::ExpiredKeyRemovalMode;
@@ -18,6 +20,8 @@ use crate::run::ServerContext;
 
 /// Maximum number of bytes of text that `DEBUG LOG` writes to the log.
 const MAX_LOGGED: usize = 1024;
+/// How often `DEBUG SLEEP` checks whether its client has disconnected.
+const SLEEP_STEP: Duration = Duration::from_millis(100);
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("debug", debug)
     .special_case(SpecialCommand::Debug)
@@ -88,14 +92,23 @@ fn refusal(subcommand: &[u8], given: &[u8]) -> CommandError {
     CommandError::wrong_subcommand("DEBUG", given)
 }
 
-/// `DEBUG SLEEP seconds`
+/// `DEBUG SLEEP seconds`: sleeps in a job, so that `SLOWLOG` and `LATENCY` record the delay.
 fn sleep(cx: &mut ServerContext<'_, '_>, seconds: &[u8], reply: &mut Reply<'_>) -> CommandResult {
     let seconds = std::str::from_utf8(seconds).ok().and_then(|text| text.parse().ok());
     let span = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-    // Cap the duration so that computing the deadline cannot overflow.
-    cx.block_for(span.unwrap_or_default().min(Duration::from_secs(366 * 24 * 3600)));
-    reply.ok();
-    Ok(())
+    // A transaction would sleep while it holds the lock of a write queue.
+    let mut left = span.filter(|_| cx.mode == CommandMode::Single).unwrap_or_default();
+    let client = Arc::clone(cx.session.client().flags());
+    cx.offload_and_reply_ok(reply, move |server| {
+        while !left.is_zero() && !client.killed.load(Ordering::Relaxed) {
+            let step = left.min(SLEEP_STEP);
+            if server.data.shutdown_signal().wait_timeout(step) {
+                break;
+            }
+            left = left.saturating_sub(step);
+        }
+        Ok(())
+    })
 }
 
 /// `DEBUG OBJECT key`: describes a value in Redis's format. The memory address and LRU fields are
