@@ -40,7 +40,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arguments(&[arg::integer("numreplicas"), arg::integer("timeout")]),
     Command::new("waitaof", wait_aof)
         .arity(4)
-        .flags("noscript blocking")
+        .flags("blocking")
         .node_independent()
         .tips(&["request_policy:all_shards", "response_policy:agg_min"])
         .docs(

@@ -23,7 +23,9 @@ mod long;
 use std::sync::Arc;
 
 use aryavarth_acl::spec::flags::Flags as CommandFlags;
-use aryavarth_keyspace::error::{CommandError, CommandResult, MASTER_DOWN, RestartReason};
+use aryavarth_keyspace::error::{
+    CommandError, CommandResult, MASTER_DOWN, NO_REPLICAS, RestartReason,
+};
 use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_keyspace::handles::work::ExecutionThread;
 use aryavarth_lua::{Flags, Host, Interpreter, RunError, Script};
@@ -129,6 +131,12 @@ impl Program {
             && cx.server().data.rejects_script_writes_from(cx.session.request_origin())
         {
             return Err(cx.server().data.oom_error());
+        }
+        if !flags.contains(Flags::NO_WRITES)
+            && cx.server().has_too_few_replicas()
+            && !cx.session.request_origin().is_trusted()
+        {
+            return Err(NO_REPLICAS);
         }
         let is_readonly = cx.spec.flags.contains(CommandFlags::READONLY);
         if is_readonly && !flags.contains(Flags::NO_WRITES) {

@@ -196,7 +196,7 @@ fn malloc_stats(
     _: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    reply.bulk(b"This allocator keeps no statistics");
+    reply.verbatim("This allocator keeps no statistics");
     Ok(())
 }
 

@@ -3,7 +3,7 @@
 use aryavarth::SpaceClaim;
 use aryavarth_acl::LogContext;
 use aryavarth_acl::spec::flags::Flags;
-use aryavarth_acl::spec::{CommandSpec, SpecialCommand};
+use aryavarth_acl::spec::{CommandProperties, CommandSpec, SpecialCommand};
 use aryavarth_base::containment::without_panic_containment;
 use aryavarth_keyspace::error::{
     CommandError, CommandResult, NO_MEMORY, NO_REPLICAS, RESERVED_KEY_ERROR, RestartReason,
@@ -198,7 +198,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         }
         self.permit(spec, args)?;
         let writes = spec.flags.contains(Flags::WRITE);
-        if self.rights.is_readonly && (writes || spec.flags.contains(Flags::PUBSUB)) {
+        if self.rights.is_readonly && (writes || spec.has_property(CommandProperties::PUBLISHES)) {
             return Err(READ_ONLY);
         }
         if writes {
