@@ -9,6 +9,14 @@ comparison() {
     PATH=$REDIS_7_0:$PATH crates/server/server/tests/redis/compare.py --server "$PROGRAMS/aryavarth-server" --first 1 --minutes 1
 }
 
+# Checks that each command behaves as in Redis 8.8 in transactions, scripts and clusters, and under several settings.
+context_comparison() {
+    need_programs python3
+    need_redis_releases
+    build_programs
+    crates/server/server/tests/redis/compare_contexts.py --server "$PROGRAMS/aryavarth-server" --redis "$REDIS_8_8/redis-server"
+}
+
 # Checks that the command list used for docs/compatibility.md matches the real servers.
 peer_commands() {
     need_programs python3

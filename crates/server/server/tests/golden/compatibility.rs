@@ -27,6 +27,8 @@ This page lists every command and subcommand of Redis 8.8, its bundled modules, 
 
 The *tests* column shows how a command's replies are verified. *Compared* means that [tests](tests.md) send random variants of the command
 to both Aryavarth and a real server, though not to every release. *Script* means that a golden script checks the expected replies.
+Except for module commands and a few such as `SHUTDOWN`, each command is also compared with Redis 8.8 in `MULTI`, in scripts, in a cluster,
+on a replica, and under settings that change replies.
 ";
 
 #[derive(Default)]

@@ -114,9 +114,9 @@ def parse(tokens, end=None):
     return alternatives
 
 
-def read_commands():
+def read_commands(file):
     commands = {}
-    for line in (HERE / "commands.txt").read_text().splitlines():
+    for line in (HERE / file).read_text().splitlines():
         if line.startswith(" "):
             commands[family].append(parse(iter(re.findall(r"[][<>|]|[^][<>|\s]+", line))))
         elif line and not line.startswith("#"):
@@ -125,7 +125,7 @@ def read_commands():
     return commands
 
 
-COMMANDS = read_commands()
+COMMANDS = read_commands("commands.txt")
 FAMILIES = [*COMMANDS, "transaction", "script", "dump"]
 
 
