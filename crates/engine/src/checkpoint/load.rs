@@ -1,5 +1,6 @@
 //! Loads a checkpoint, and fills the indexes from it.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -105,7 +106,7 @@ impl Checkpoint {
     /// Populates the empty keyspace indexes from the checkpoint. `places` maps a segment ID to its
     /// current slot and end offset. Entries that point into removed segments are skipped, because
     /// their records have been superseded or copied. If the tags are obsolete, the hash indexes
-    /// stay empty, and the locations that belong in them are added to `unhashed`.
+    /// stay empty, and their locations and displaced entries are added to `unhashed`.
     ///
     /// Returns the locations of the records that the checkpoint covers, but whose keyspace has been
     /// cleared or dropped since it was written.
@@ -118,7 +119,7 @@ impl Checkpoint {
         (keyspaces, seed): (&Keyspaces, HashSeed),
         places: impl Fn(SegmentId) -> Option<(SegmentSlot, u64)>,
         path: &Path,
-        unhashed: &mut Vec<(KeyspaceNumber, Vec<Location>)>,
+        unhashed: &mut Vec<(KeyspaceNumber, Vec<Location>, Vec<DisplacedEntry>)>,
     ) -> Result<Vec<Location>> {
         let slots = self.segments.iter().map(|segment| usize::from(segment.slot.0) + 1).max();
         let mut current: SlotRemapping = vec![None; slots.unwrap_or(0)];
@@ -150,16 +151,20 @@ impl Checkpoint {
                     leaves::restore(tree, &all, &stored.parts, &current, path)?;
                 }
                 Some(KeyIndex::Hashed(_)) if self.has_obsolete_tags => {
-                    // A displaced entry is tied to its old tag, so only a replay can resolve it.
-                    if !displaced(&current)?.is_empty() {
-                        return Err(invalid());
-                    }
                     let mut locations = Vec::new();
                     for range in &stored.parts {
                         read_entries(&all, range, &current, path, &mut entries)?;
                         locations.extend(entries.iter().map(|entry| entry.location()));
                     }
-                    unhashed.push((stored.keyspace, locations));
+                    let replaced = displaced(&current)?;
+                    let distinct: BTreeSet<_> =
+                        replaced.iter().map(|it| it.entry.location()).collect();
+                    if distinct.len() < replaced.len()
+                        || locations.iter().any(|it| distinct.contains(it))
+                    {
+                        return Err(invalid());
+                    }
+                    unhashed.push((stored.keyspace, locations, replaced));
                 }
                 Some(KeyIndex::Hashed(index)) => {
                     if index.tables().len() != stored.parts.len() {

@@ -48,7 +48,7 @@ use crate::compaction::Progress;
 use crate::compression::{self, Dictionary};
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Location, SegmentId, Sequence};
-use crate::index::KeyHash;
+use crate::index::{DisplacedEntry, KeyHash};
 use crate::keyspaces::Keyspaces;
 use crate::keyspaces::catalog::Catalog;
 use crate::keyspaces::key_index::KeyIndex;
@@ -369,8 +369,8 @@ impl Recovery<'_> {
                 let synced = record.synced.min(known[&record.id].1);
                 segment.set_end_offset(synced.max(HEADER_LENGTH).min(segment.file().length()));
             }
-            for (keyspace, locations) in unhashed {
-                self.rehash(keyspace, locations)?;
+            for (keyspace, locations, displaced) in unhashed {
+                self.rehash(keyspace, locations, displaced)?;
             }
             Ok([abandoned, self.remove_ranges(&checkpoint)?].concat())
         });
@@ -404,7 +404,26 @@ impl Recovery<'_> {
     }
 
     /// Fills a hash index by reading the key at each location, in the order of the files.
-    fn rehash(&self, keyspace: KeyspaceNumber, mut locations: Vec<Location>) -> Result<()> {
+    fn rehash(
+        &self,
+        keyspace: KeyspaceNumber,
+        mut locations: Vec<Location>,
+        displaced: Vec<DisplacedEntry>,
+    ) -> Result<()> {
+        for DisplacedEntry { entry, by } in displaced {
+            let guard = pin();
+            let records = LogKeyReader { segments: &self.segments, guard: &guard };
+            let location = entry.location();
+            let index = self.keyspaces.get(keyspace, &guard).map(|it| &it.index);
+            if records.with_key(location, |key| *key != *by)? {
+                // The two keys only shared their old tag, so the record is still live.
+                locations.push(location);
+            } else if let Some(KeyIndex::Hashed(index)) = index {
+                let hash = KeyHash::for_key(self.segments.hash_seed, &by);
+                let backlog = &self.keyspaces.backlog.bytes;
+                index.writer().save_displaced_entry(hash, &by, location, backlog);
+            }
+        }
         locations.sort_unstable();
         locations.dedup();
         for location in locations {
