@@ -245,7 +245,11 @@ impl ReplicationAttempt<'_> {
         replacement::commit(self.server, &staging, heartbeat).map_err(|error| match error {
             ReplacementCommitError::NoRoom { .. } if self.offset_tracker().is_some() => {
                 ReplicationFailure::NoRoom {
-                    needed: room::SpaceEstimate { bytes: staging.total_bytes(), records: 0 },
+                    needed: room::SpaceEstimate {
+                        bytes: staging.total_bytes(),
+                        records: 0,
+                        room: 0,
+                    },
                 }
             }
             _ => ReplicationFailure::Differs(format!("its snapshot is refused: {error}")),

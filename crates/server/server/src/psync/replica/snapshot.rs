@@ -17,7 +17,7 @@ use super::ReplicaOfAddress;
 use super::follow::{ReplicationFailure, check_apply_result, check_rejected_commands};
 use super::indexes;
 use super::link::{MasterConnection, ReplicationHandshake};
-use super::room::SpaceEstimator;
+use super::room::{AcceptedBytes, SpaceEstimator};
 use crate::rdb_files::{
     IndexFlushDetector, RecentKeys, RejectedCommand, input_memory_limit, rdb_item_to_commands,
     spool_file_factory,
@@ -50,6 +50,7 @@ pub(super) fn stage_snapshot(
     let mut snapshot =
         snapshot.with_memory_limit(input_memory_limit()).with_chunked_reading(spools);
     let mut counted = 0;
+    let mut accepted = AcceptedBytes::default();
     let mut definitions = Vec::new();
     let mut flushes = IndexFlushDetector { has_search: false };
     let mut keys = RecentKeys::default();
@@ -79,6 +80,7 @@ pub(super) fn stage_snapshot(
         }
         flushes.has_search |= matches!(item, RdbItem::Index(_) | RdbItem::Dictionary(_));
         keys.record_item(offset, &item);
+        accepted.record_item(offset);
         match check_key(&item).and_then(|()| rdb_item_to_commands(item)) {
             Ok(commands) => commands
                 .iter()
@@ -93,19 +95,28 @@ pub(super) fn stage_snapshot(
         if loader.is_full() {
             match check_apply_result(
                 &server.config,
-                loader.flush(1).map(|it| keys.annotate_rejections(it, 1)),
+                loader
+                    .flush(1)
+                    .inspect(|it| accepted.record_rejections(it))
+                    .map(|it| keys.annotate_rejections(it, 1)),
             ) {
                 Err(ReplicationFailure::Unable(command)) if command.is_out_of_space() => {
+                    // Another batch is still in flight, and any part of it may be stored.
+                    let rejected = loader
+                        .flush(0)
+                        .map_err(|error| refused(CommandError::from_reason(error)))?;
+                    accepted.record_rejections(&rejected);
                     drop(loader);
                     while contain_panic("RDB stream", || snapshot.read_item())
                         .map_err(panicked)??
                         .is_some()
                     {}
-                    let needed = gauge.estimate(&server.data, counted, snapshot.offset());
+                    let needed = gauge.estimate(&server.data, accepted.total(), snapshot.offset());
                     return Err(ReplicationFailure::NoRoom { needed });
                 }
                 outcome => outcome?,
             }
+            accepted.settle(counted);
             let added = offset - std::mem::replace(&mut counted, offset);
             server.loading.loaded_bytes.fetch_add(added, Ordering::Relaxed);
         }
@@ -122,7 +133,10 @@ pub(super) fn stage_snapshot(
     input.snapshot_end(length)?;
     let flushed = check_apply_result(
         &server.config,
-        loader.flush(0).map(|it| keys.annotate_rejections(it, 0)),
+        loader
+            .flush(0)
+            .inspect(|it| accepted.record_rejections(it))
+            .map(|it| keys.annotate_rejections(it, 0)),
     );
     let completed = flushed.and_then(|()| {
         let mut removals = keys.into_delete_commands().into_iter();
@@ -131,7 +145,9 @@ pub(super) fn stage_snapshot(
     });
     match completed {
         Err(ReplicationFailure::Unable(command)) if command.is_out_of_space() => {
-            Err(ReplicationFailure::NoRoom { needed: gauge.estimate(&server.data, counted, total) })
+            Err(ReplicationFailure::NoRoom {
+                needed: gauge.estimate(&server.data, accepted.total(), total),
+            })
         }
         outcome => outcome.map(|()| (database, flushes)),
     }
