@@ -31,6 +31,7 @@ pub(super) struct MemoryTrackedInterpreter {
     /// The interpreter is boxed because every script moves it out of its thread-local slot and
     /// back.
     interpreter: Box<Interpreter>,
+    limit: usize,
     counted: usize,
 }
 
@@ -42,7 +43,12 @@ impl MemoryTrackedInterpreter {
     /// Creates an interpreter that uses at most `limit` bytes.
     pub fn with_limit(limit: usize) -> Result<MemoryTrackedInterpreter, CommandError> {
         let interpreter = Interpreter::new(limit).map_err(CommandError::from_reason)?;
-        Ok(MemoryTrackedInterpreter { interpreter: Box::new(interpreter), counted: 0 })
+        Ok(MemoryTrackedInterpreter { interpreter: Box::new(interpreter), limit, counted: 0 })
+    }
+
+    /// Returns whether the interpreter was created with the current `script-memory-limit`.
+    pub fn has_current_limit(&self, config: &LiveConfig) -> bool {
+        self.limit == script_memory_limit(config)
     }
 
     /// Calls `work` with the interpreter, and then updates the memory total.

@@ -10,6 +10,7 @@ use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult, RestartReason};
 use aryavarth_keyspace::handles::work::ExecutionThread;
 use aryavarth_lua::Interpreter;
+use aryavarth_settings::LiveConfig;
 use parking_lot::Mutex;
 
 use super::budget::CatalogBudget;
@@ -44,8 +45,9 @@ impl InterpreterPool {
         if !loaded.is_slow {
             return with_interpreter(config, run)?;
         }
-        let mut interpreter =
-            self.take(loaded, thread)?.map_or_else(|| MemoryTrackedInterpreter::new(config), Ok)?;
+        let mut interpreter = self
+            .take(config, loaded, thread)?
+            .map_or_else(|| MemoryTrackedInterpreter::new(config), Ok)?;
         let outcome = interpreter.run(run)?;
         let mut spare = self.0.lock();
         if !interpreter.is_oversized() && spare.len() < MAX_SPARE {
@@ -66,10 +68,12 @@ impl InterpreterPool {
     /// new one.
     fn take(
         &self,
+        config: &LiveConfig,
         loaded: &LoadedLibrary,
         thread: ExecutionThread,
     ) -> Result<Option<MemoryTrackedInterpreter>, CommandError> {
         let mut spare = self.0.lock();
+        spare.retain(|interpreter| interpreter.has_current_limit(config));
         match spare.iter().rposition(|interpreter| interpreter.has_library(&loaded.library)) {
             Some(place) => Ok(spare.remove(place)),
             None if thread != ExecutionThread::Own => Err(RestartReason::OtherThread.into()),

@@ -169,8 +169,10 @@ pub(crate) fn with_interpreter<R>(
     work: impl FnOnce(&mut Interpreter) -> R,
 ) -> Result<R, CommandError> {
     // Take the interpreter out of its slot, so that it is dropped if `work` panics.
-    let mut current =
-        INTERPRETER.take().map_or_else(|| MemoryTrackedInterpreter::new(config), Ok)?;
+    let mut current = INTERPRETER
+        .take()
+        .filter(|it| it.has_current_limit(config))
+        .map_or_else(|| MemoryTrackedInterpreter::new(config), Ok)?;
     let result = current.run(work)?;
     // Drop an interpreter that has grown large, because creating a new one is cheaper than running
     // scripts in one that has little free memory.

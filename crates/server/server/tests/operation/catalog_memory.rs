@@ -75,6 +75,20 @@ fn libraries_and_indexes_share_the_budget_and_load_again_within_it() {
 }
 
 #[test]
+fn a_new_script_memory_limit_applies_to_existing_interpreters() {
+    let server = start();
+    let client = &mut server.client();
+    let script = "local s = ('x'):rep(1e4):rep(100) local t = {} \
+                  for i = 1, 20 do t[i] = i .. s end return #t";
+    for (limit, fits) in [("16mb", false), ("64mb", true), ("16mb", false)] {
+        client.call(&[b"EVAL", b"return 1", b"0"]);
+        client.call(&[b"CONFIG", b"SET", b"script-memory-limit", limit.as_bytes()]);
+        let reply = client.query(&["EVAL", script, "0"]).unwrap();
+        assert_eq!(reply == Reply::Integer(20), fits, "{limit}: {reply:?}");
+    }
+}
+
+#[test]
 fn a_stored_library_above_the_budget_is_reported_and_kept() {
     let server = start();
     let client = &mut server.client();
