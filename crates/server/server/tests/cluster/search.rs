@@ -119,11 +119,16 @@ fn shards_answer_as_a_single_server() {
         .for_each(|line| _ = run_command(&mut single, &line));
     cluster.await_balanced_leaders();
     fill(&cluster);
-    for line in ["FT.SYNUPDATE books pets dog hound", "FT.DICTADD words fog"] {
+    for line in [
+        "FT.SYNUPDATE books pets dog hound",
+        "FT.DICTADD words fog",
+        "FT.ADD books book:1 1 REPLACE PARTIAL FIELDS shelf moved",
+    ] {
         run_command(&mut single, line);
         write(&mut Client::new(cluster.addresses()), line);
     }
     assert_eq!(answer(&cluster, 0, "FT.SEARCH books hound LIMIT 0 0"), "[45]");
+    assert!(answer(&cluster, 0, "FT.GET books book:1").contains("shelf moved"));
     for line in [
         "FT.SPELLCHECK books dox|red TERMS INCLUDE words",
         "FT.SEARCH books * SORTBY page DESC LIMIT 5 7",
@@ -132,7 +137,6 @@ fn shards_answer_as_a_single_server() {
         "FT.SEARCH books fox LIMIT 0 0",
         "FT.AGGREGATE books * GROUPBY 1 @shelf REDUCE AVG 1 @page AS mean SORTBY 1 @shelf",
         "FT.TAGVALS books shelf",
-        "FT.ADD books book:1 1 REPLACE PARTIAL FIELDS shelf moved",
         "FT.GET books book:1",
     ] {
         let wanted = run_command(&mut single, line);

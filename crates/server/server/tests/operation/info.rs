@@ -152,9 +152,11 @@ fn use_data_and_scripts(observer: &mut Observer, server: &InProcessServer) {
     client.call(&[b"EVAL", b"return 1", b"0"]);
     let library = b"#!lua name=library\nredis.register_function('one', function() return 1 end)";
     client.call(&[b"FUNCTION", b"LOAD", library]);
+    run(&mut client, "CONFIG SET search-buffer-size 1kb");
     run(&mut client, "FT.CREATE index SCHEMA n NUMERIC, HSET other n 2");
     run(&mut client, "FT.AGGREGATE index * LOAD 1 @n WITHCURSOR COUNT 1");
     observer.await_change(server, "expired_keys search_cursors instantaneous_ops_per_sec");
+    observer.await_change(server, "search_file_bytes");
     run(&mut client, "FT.DROPINDEX index");
 }
 
