@@ -158,7 +158,8 @@ pub fn recover_with_progress(
         Some(manifest) => manifest,
         None => first_manifest(options, names, &files, &kvs1_logs, on_corruption)?,
     };
-    if version.is_some_and(|version| version < SECRET_SEED_MANIFEST_VERSION) {
+    let needs_new_seed = version.is_some_and(|version| version < SECRET_SEED_MANIFEST_VERSION);
+    if needs_new_seed {
         manifest.hash_seed = disk.random();
     }
     if manifest.has_compression {
@@ -217,7 +218,8 @@ pub fn recover_with_progress(
         recovery.restore(names, checkpoint);
     }
     segments.resize_cache_for_memory_budget();
-    recovery.replay_all(progress)?;
+    let explain = |error| if needs_new_seed { explain_failed_upgrade(error) } else { error };
+    recovery.replay_all(progress).map_err(explain)?;
     if options.writers == ConcurrentWriters::Allowed {
         snapshot::check_keyspaces_unchanged(disk, names, &manifest)?;
     }
@@ -227,6 +229,15 @@ pub fn recover_with_progress(
         segments.upgrade_manifest()?;
     }
     Ok(recovered)
+}
+
+/// Adds to a corruption error that the store still has its old format. Replacing the hash seed
+/// reads every key, so it can find corruption that did not keep the previous release from starting.
+fn explain_failed_upgrade(mut error: Error) -> Error {
+    if let Error::Corrupt { detail, .. } = &mut error {
+        detail.push_str(" (the store was not upgraded, so the previous release may still open it)");
+    }
+    error
 }
 
 /// Creates the manifest of a new store.
@@ -343,7 +354,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Fills the index from the checkpoint. An unreadable checkpoint is ignored.
+    /// Fills the index from the checkpoint. If the checkpoint or a key that it requires cannot be
+    /// read, the index stays empty, so that the whole log is replayed.
     fn restore(&mut self, names: &StorePaths, checkpoint: Option<Checkpoint>) {
         let Some(checkpoint) = checkpoint else { return };
         if checkpoint.removals > self.segments.with_catalog(Catalog::range_removal_count) {
@@ -378,6 +390,12 @@ impl Recovery<'_> {
             Ok(abandoned) => self.abandoned = abandoned,
             Err(_) => {
                 self.keyspaces = self.segments.with_catalog(Keyspaces::new);
+                // The checkpoint passed its checksums, so it still proves what was synced. Without
+                // that, replay could truncate a corrupt record as if it were a torn write.
+                for record in &checkpoint.segments {
+                    let Some(segment) = self.segments.get_by_id(record.id) else { continue };
+                    segment.set_synced_offset(record.synced.min(known[&record.id].1));
+                }
                 return;
             }
         }

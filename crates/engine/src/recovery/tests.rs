@@ -6,7 +6,9 @@ use std::sync::Arc;
 use crate::disk::sim::{CallKind, CrashPlan, Fault, SimDisk, SyncFailureMode};
 use crate::error::{Error, Result};
 use crate::log::segment::HEADER_LENGTH;
+use crate::names::SIPHASH_CHECKPOINT_VERSION;
 use crate::options::{Durability, Maintenance, Options};
+use crate::record::u64_at;
 use crate::store::KvStore;
 
 fn open(disk: &SimDisk) -> Result<KvStore> {
@@ -77,5 +79,35 @@ fn an_unknown_end_of_the_log_is_corruption() {
     let (disk, first, last, keys) = killed_after_a_rotation();
     assert_eq!(open(&disk.crashed_image(CrashPlan::KillProcess)).unwrap().len(), keys as u64);
     disk.flip_bit(&first, last + 40, 0);
+    assert!(matches!(open(&disk), Err(Error::Corrupt { offset, .. }) if offset == last));
+}
+
+/// Gives the checkpoint the header of an earlier version, whose keys must be hashed again.
+fn make_checkpoint_obsolete(disk: &SimDisk, store_id: u64) {
+    let path = PathBuf::from("/store/segments/checkpoint");
+    let old = disk.contents(&path);
+    let mut new = old[..old.len() - 4].to_vec();
+    new[8..12].copy_from_slice(&(SIPHASH_CHECKPOINT_VERSION - 1).to_le_bytes());
+    new[16..24].copy_from_slice(&store_id.to_le_bytes());
+    let segment_list = u64_at(&new, new.len() - 12) as usize;
+    let checksum = crc32c::crc32c(&[&new[..32], &new[segment_list..]].concat());
+    new.extend(checksum.to_le_bytes());
+    for (offset, (before, after)) in old.iter().zip(&new).enumerate() {
+        for bit in (0..8_u8).filter(|bit| (before ^ after) & (1_u8 << bit) != 0) {
+            disk.flip_bit(&path, offset as u64, bit);
+        }
+    }
+}
+
+#[test]
+fn a_last_record_that_cannot_be_rehashed_is_not_truncated() {
+    let (disk, store, last) = filled(3);
+    let path = store.contents().segments.all()[0].path.clone();
+    let disk = disk.crashed_image(CrashPlan::KillProcess);
+    make_checkpoint_obsolete(&disk, store.contents().segments.store);
+    let intact = open(&disk.crashed_image(CrashPlan::KillProcess)).unwrap();
+    assert_eq!(intact.recovery_report().keys_from_checkpoint, 3);
+    let value = disk.contents(&path).windows(5).rposition(|bytes| bytes == b"value").unwrap();
+    disk.flip_bit(&path, value as u64, 0);
     assert!(matches!(open(&disk), Err(Error::Corrupt { offset, .. }) if offset == last));
 }

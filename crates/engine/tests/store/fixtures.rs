@@ -50,6 +50,12 @@ fn files(directory: &Path) -> Vec<String> {
     names
 }
 
+/// Returns the bytes and the name of each file except the lock.
+fn contents(directory: &Path) -> Vec<(Vec<u8>, String)> {
+    let names = files(directory).into_iter().filter(|name| name != "lock");
+    names.map(|name| (fs::read(directory.join(&name)).unwrap(), name)).collect()
+}
+
 // --- The legacy KVS1 format ---
 
 /// Opens a copy of a KVS1 fixture three times, checking its contents and that the original files
@@ -270,15 +276,26 @@ fn a_store_of_an_unknown_version_is_refused_untouched() {
     manifest.extend(crc32c::crc32c(&manifest).to_le_bytes());
     fs::write(folder.join("manifest"), manifest).unwrap();
     fs::write(folder.join("checkpoint.tmp"), "an opening would remove this").unwrap();
-    let contents = || -> Vec<_> {
-        let names = files(&folder).into_iter().filter(|name| name != "lock");
-        names.map(|name| (fs::read(folder.join(&name)).unwrap(), name)).collect()
-    };
-    let before = contents();
+    let before = contents(&folder);
     let error = KvStore::open(copy.path()).unwrap_err();
     assert!(matches!(error, Error::NewerFormat { .. }), "{error}");
     assert!(error.to_string().ends_with("use a newer release"), "{error}");
-    assert!(contents() == before, "the files have changed");
+    assert!(contents(&folder) == before, "the files have changed");
+}
+
+#[test]
+fn a_corrupt_record_stops_the_upgrade_before_any_file_changes() {
+    let copy = copy_of_version(10);
+    let folder = copy.path().join("segments");
+    let path = folder.join("0000000006.seg");
+    let mut segment = fs::read(&path).unwrap();
+    let value = segment.windows(8).position(|bytes| bytes == b"value 36").unwrap();
+    segment[value] ^= 1;
+    fs::write(path, segment).unwrap();
+    let before = contents(&folder);
+    let error = KvStore::open(copy.path()).unwrap_err().to_string();
+    assert!(error.contains("not upgraded") && error.contains("export --skip-damaged"), "{error}");
+    assert!(contents(&folder) == before, "the files have changed");
 }
 
 /// Writes the fixture for the newest version. Older fixtures use a subset of these features.
