@@ -97,10 +97,10 @@ impl Libraries {
 
     /// Returns the error for an unknown function, which may belong to a library that is not loaded.
     pub fn unknown_function_error(&self) -> CommandError {
-        match (self.check_all_fit(), self.unloaded.keys().next()) {
-            (Err(error), _) => error,
-            (Ok(()), None) => CommandError::text("ERR Function not found"),
-            (Ok(()), Some(name)) => CommandError::from_reason(format!(
+        match (self.over_budget_advice(), self.unloaded.keys().next()) {
+            (Some(advice), _) => CommandError::from_reason(format!("Function not found; {advice}")),
+            (None, None) => CommandError::text("ERR Function not found"),
+            (None, Some(name)) => CommandError::from_reason(format!(
                 "Function not found; the stored library '{name:.128}' failed to load: see the log, \
                  and use FUNCTION LOAD REPLACE or FUNCTION DELETE"
             )),
@@ -119,12 +119,18 @@ impl Libraries {
 
     /// Fails with advice for the operator if a stored library does not fit into the memory budget.
     fn check_all_fit(&self) -> CommandResult {
-        let Some(name) = self.over_budget.keys().next() else { return Ok(()) };
-        Err(CommandError::from_reason(format!(
-            "the stored library '{name:.128}' exceeds the memory budget and is not loaded: remove \
-             it with FUNCTION DELETE, or restart with a higher script-memory-limit and enough \
-             memory"
-        )))
+        self.over_budget_advice().map_or(Ok(()), |advice| Err(CommandError::from_reason(advice)))
+    }
+
+    /// Describes the stored libraries that do not fit into the memory budget, if there are any.
+    fn over_budget_advice(&self) -> Option<String> {
+        let name = self.over_budget.keys().next()?;
+        let count = self.over_budget_count();
+        Some(format!(
+            "stored libraries exceed the memory budget and are not loaded ({count} in total, \
+             including '{name:.128}'; the log names all): restart with a higher \
+             script-memory-limit and enough memory, or remove them with FUNCTION DELETE"
+        ))
     }
 
     /// Loads a library and adds it to the set. `index_bytes` is the part of `budget` that index

@@ -105,6 +105,9 @@ fn a_stored_library_above_the_budget_is_reported_and_kept() {
     let server = restart(server);
     let client = &mut server.client();
     assert!(ask(client, &["FCALL", "large", "0"]).contains("FUNCTION DELETE"));
+    let unknown = ask(client, &["FCALL", "misspelled", "0"]);
+    assert!(unknown.contains("ERR Function not found"), "{unknown}");
+    assert!(unknown.contains("1 in total"), "{unknown}");
     assert_eq!(client.info_field("aryavarth_libraries_over_budget"), "1");
     let Reply::Bulk(dump) = client.call(&[b"FUNCTION", b"DUMP"]) else { panic!("no payload") };
     assert!(ask(client, &["FUNCTION", "LOAD", &retaining("new", 1)]).contains(OVER_BUDGET));
