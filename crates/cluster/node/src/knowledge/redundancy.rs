@@ -84,7 +84,8 @@ pub(crate) fn find_sole_replica_shard(topology: &Topology, node: NodeId) -> Opti
 pub(crate) fn sole_replica_error_message(node: NodeId, shard: ShardId) -> String {
     format!(
         "node {node} has the only replica of {}, so it cannot be rebuilt: restore a backup, or save \
-         what is intact (`aryavarth verify`, `aryavarth export --skip-damaged`)",
+         what is intact (`aryavarth --dir DIR verify`, \
+         `aryavarth --dir DIR export FILE --skip-damaged`)",
         group_name(shard)
     )
 }

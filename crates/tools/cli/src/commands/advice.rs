@@ -105,7 +105,7 @@ impl Context {
             command => command,
         };
         let line = CommandLine::in_directory("DIR").append_unquoted(arguments);
-        let advice = format!("run {line} on the machine of the server");
+        let advice = format!("run {line} on the server's machine while the server is stopped");
         Failure::new(Exit::Usage, message).with_hint_if_exit_code(Exit::Usage, advice)
     }
 }

@@ -196,7 +196,8 @@ fn commands_that_need_files_reject_a_server_address() {
         &["export", "-", "--skip-damaged"],
     ] {
         let output = remote.run(arguments).code(2).stdout("");
-        output.stderr(contains("works on the files of a store").and(contains("hint")));
+        let hint = contains("hint").and(contains("while the server is stopped"));
+        output.stderr(contains("works on the files of a store").and(hint));
     }
 }
 
