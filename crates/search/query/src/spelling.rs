@@ -206,12 +206,14 @@ impl SpellCheck {
         budget: &dyn SearchBudget,
     ) -> Result<Vec<Misspelling>> {
         let total = counts.documents.max(1) as f64;
+        let unknown = self.words.iter().zip(&counts.candidates).filter_map(|(word, candidates)| {
+            (!candidates.contains_key(&word.text)).then_some(word.text.as_slice())
+        });
+        let misspelled = without_terms(unknown.collect(), &self.excluded, budget)?;
         let mut misspellings = Vec::new();
         for (word, mut candidates) in self.words.iter().zip(counts.candidates) {
-            let exact = Pattern::Exact(word.text.clone());
-            if candidates.contains_key(&word.text)
-                || !matching_terms(&self.excluded, &exact, budget)?.is_empty()
-            {
+            budget.spend(1)?;
+            if !misspelled.contains(word.text.as_slice()) {
                 continue;
             }
             for term in matching_terms(&self.included, &word.similar, budget)? {
@@ -283,6 +285,23 @@ fn one_to_four(value: Option<&[u8]>, if_missing: &str, if_invalid: &str) -> Resu
     number.filter(|it| (1..=4).contains(it)).ok_or_else(|| invalid_request(if_invalid))
 }
 
+/// Removes the lowercase form of each term of `dictionaries` from `words`, in a single pass.
+fn without_terms<'w>(
+    mut words: BTreeSet<&'w [u8]>,
+    dictionaries: &[Arc<Dictionary>],
+    budget: &dyn SearchBudget,
+) -> Result<BTreeSet<&'w [u8]>> {
+    for term in dictionaries.iter().flat_map(|it| &it.entry().terms) {
+        if words.is_empty() {
+            break;
+        }
+        budget.spend(1 + term.len() / 8)?;
+        let lowercase = lower_case(term.clone());
+        words.remove::<[u8]>(&lowercase);
+    }
+    Ok(words)
+}
+
 /// Returns the terms of `dictionaries` whose lowercase form matches `pattern`.
 fn matching_terms(
     dictionaries: &[Arc<Dictionary>],
@@ -299,4 +318,47 @@ fn matching_terms(
         }
     }
     Ok(found)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use aryavarth_types::catalog::DictionaryEntry;
+
+    use super::*;
+
+    /// Counts how often the budget is consulted.
+    struct Steps(Cell<usize>);
+
+    impl SearchBudget for Steps {
+        fn reserve(&self, _: usize) -> Result<()> {
+            self.0.set(self.0.get() + 1);
+            Ok(())
+        }
+    }
+
+    #[test]
+    fn an_excluded_dictionary_is_read_once_for_all_words() {
+        let terms = (1..100).map(|number| format!("W{number}").into_bytes()).collect();
+        let dictionary = Dictionary::new(DictionaryEntry { name: b"d".to_vec(), terms }).unwrap();
+        let word = |number: usize| CheckedWord {
+            text: format!("w{number}").into_bytes(),
+            similar: Pattern::Fuzzy(format!("w{number}"), 1),
+            scope: Arc::default(),
+        };
+        let check = SpellCheck {
+            words: (0..100).map(word).collect(),
+            distance: 1,
+            dialect: 1,
+            text_fields: Arc::default(),
+            included: Vec::new(),
+            excluded: vec![Arc::new(dictionary)],
+        };
+        let steps = Steps(Cell::new(0));
+        let found = check.find_misspellings(check.merge_counts(&[]).unwrap(), &steps).unwrap();
+        assert_eq!(found.len(), 1);
+        assert_eq!(found[0].word, b"w0");
+        assert!(steps.0.get() < 400, "{}", steps.0.get());
+    }
 }
