@@ -123,6 +123,8 @@ impl<'a> Suggestion<'a> {
 /// A prefix to complete.
 pub struct PrefixQuery {
     pub folded: String,
+    /// The characters of `folded`.
+    letters: Vec<char>,
     /// Whether one character may be inserted, removed or replaced.
     pub is_fuzzy: bool,
     /// The length of the prefix before case folding, in bytes.
@@ -133,8 +135,9 @@ impl PrefixQuery {
     /// Prepares a query, or returns `None` if the prefix has too many characters.
     pub fn new(prefix: &[u8], is_fuzzy: bool) -> Option<PrefixQuery> {
         let folded = fold_case(until_nul(prefix));
-        let fits = folded.chars().count() <= MAX_PREFIX_CHARS;
-        fits.then_some(PrefixQuery { folded, is_fuzzy, byte_length: prefix.len() })
+        let letters: Vec<char> = folded.chars().collect();
+        let fits = letters.len() <= MAX_PREFIX_CHARS;
+        fits.then_some(PrefixQuery { folded, letters, is_fuzzy, byte_length: prefix.len() })
     }
 
     /// Returns the score of a suggestion, or `None` if it does not match. The score is the weight,
@@ -147,7 +150,7 @@ impl PrefixQuery {
         }
         let length = suggestion.folded.chars().count();
         // To recognize a full match, Redis compares only the length and the first half of the text.
-        let is_full_match = length == self.folded.chars().count()
+        let is_full_match = length == self.letters.len()
             && String::from_utf8_lossy(suggestion.text)
                 .chars()
                 .zip(self.folded.chars())
@@ -165,23 +168,47 @@ impl PrefixQuery {
     /// Returns whether `text` starts with the prefix after at most one edit, by computing rows of
     /// the Levenshtein matrix until no further match is possible. As in Redis, only the last two
     /// rows count, so `ab` matches `bc` but not `bac`.
+    ///
+    /// Only the three cells around the diagonal can be less than 2, so the others are not computed
+    /// and hold an arbitrary distance of at least 2. This keeps the time linear.
     fn matches_with_edit(&self, text: &str) -> bool {
-        let length = self.folded.chars().count();
+        let length = self.letters.len();
         let mut row: Vec<usize> = (0..=length).collect();
         let mut previous_distance = length;
-        for letter in text.chars() {
+        for (index, letter) in text.chars().enumerate() {
             previous_distance = row[length];
-            let mut diagonal = row[0];
-            row[0] += 1;
-            for (column, wanted) in self.folded.chars().enumerate() {
+            let first = index.saturating_sub(1);
+            let last = length.min(index + 2);
+            let mut diagonal = std::mem::replace(&mut row[first], index + 1);
+            for (column, &wanted) in (first..last).zip(&self.letters[first..last]) {
                 let replaced = diagonal + usize::from(letter != wanted);
                 diagonal = row[column + 1];
                 row[column + 1] = replaced.min(diagonal + 1).min(row[column] + 1);
             }
-            if row.iter().all(|distance| *distance > 1) {
+            if row[first..=last].iter().all(|distance| *distance > 1) {
                 break;
             }
         }
         previous_distance.min(row[length]) <= 1
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fuzzy_prefix_allows_one_edit_at_any_position() {
+        let prefix = "abcdefgh";
+        let query = PrefixQuery::new(prefix.as_bytes(), true).unwrap();
+        for offset in 0..prefix.len() - 1 {
+            for (removed, inserted) in [(1, ""), (0, "é"), (1, "é"), (2, ""), (0, "éé"), (2, "éé")]
+            {
+                let text = [&prefix[..offset], inserted, &prefix[offset + removed..]].concat();
+                let is_one_edit = removed < 2 && inserted != "éé";
+                assert_eq!(query.matches_with_edit(&text), is_one_edit, "{text}");
+            }
+        }
+        assert!(query.matches_with_edit("xabcdefgh and a long tail"));
     }
 }

@@ -1,7 +1,7 @@
 //! Tests that commands read and write only the elements they need, regardless of the collection's
 //! size.
 
-use aryavarth_keyspace::error::NO_MEMORY_TEXT;
+use aryavarth_keyspace::error::{CommandError, NO_MEMORY_TEXT, RestartReason};
 
 use super::client::{Client, try_run, with_client};
 
@@ -270,6 +270,27 @@ fn suggestions_are_found_without_reading_the_dictionary() {
         );
         client.run(&["FT.SUGADD", "words", "Zebra", "1", "PAYLOAD", "short"]);
         check_reads(client, &[("FT.SUGGET words z WITHPAYLOADS", "Zebra short")]);
+    });
+}
+
+#[test]
+fn suggestion_commands_that_access_many_blocks_leave_the_worker() {
+    with_client(|client, _| {
+        for letter in ('一'..='龥').take(300) {
+            client.run(&["FT.SUGADD", "words", &letter.to_string(), "1"]);
+            commit(client);
+        }
+        let payload = "x".repeat(64 << 10);
+        for number in 0..40 {
+            client.run(&["FT.SUGADD", "words", &format!("long{number}"), "1", "PAYLOAD", &payload]);
+            commit(client);
+        }
+        for command in ["FT.SUGGET words abc FUZZY", "FT.SUGGET words long WITHPAYLOADS MAX 40"] {
+            let words: Vec<&str> = command.split(' ').collect();
+            let result = client.with_context(&words, try_run);
+            let is_moved = matches!(result, Err(CommandError::Again(RestartReason::OtherThread)));
+            assert!(is_moved, "{command}");
+        }
     });
 }
 

@@ -38,6 +38,15 @@ impl<'v> MapView<'v, '_, '_, SortedSet> {
         Some(Entries::from_packed(bytes).map(|(member, _)| member).collect())
     }
 
+    /// Declares work that takes as long as reading `count` elements, which may restart the command
+    /// on another thread. For a packed set, the size of its record has already decided that.
+    pub fn declare_work(&mut self, count: usize) -> CommandResult {
+        match &mut self.source {
+            MapSource::Packed(..) => Ok(()),
+            MapSource::Blocks(cx, _) => cx.work_budget().declare_element_reads(count as u64),
+        }
+    }
+
     /// Returns the rank and the score of `member`, if it exists.
     pub fn rank(&mut self, member: &[u8]) -> Result<Option<(usize, f64)>, CommandError> {
         match &mut self.source {

@@ -21,6 +21,10 @@ use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::handles::map::{CollectionMap, MapView};
 
+/// The estimated cost of a search by name or of copying a payload chunk, in sequential element
+/// reads.
+const BLOCK_ACCESS_COST: usize = 16;
+
 type Members = BTreeSet<Vec<u8>>;
 
 /// The arguments of `FT.SUGADD`.
@@ -148,6 +152,8 @@ struct Dictionary<'d, 'v, 'c, 's> {
     view: &'d mut MapView<'v, 'c, 's, SortedSet>,
     /// The members of a packed set, which would otherwise be scanned once for every search.
     packed: Option<Vec<&'v [u8]>>,
+    /// The number of searches and copied members so far.
+    block_accesses: usize,
 }
 
 impl<'d, 'v, 'c, 's> Dictionary<'d, 'v, 'c, 's> {
@@ -160,7 +166,13 @@ impl<'d, 'v, 'c, 's> Dictionary<'d, 'v, 'c, 's> {
             return Err(CommandError::WrongType);
         }
         let packed = view.packed_members();
-        Ok(Dictionary { view, packed })
+        Ok(Dictionary { view, packed, block_accesses: 0 })
+    }
+
+    /// Counts `count` searches or copies, so that a command with many of them leaves its worker.
+    fn declare_block_accesses(&mut self, count: usize) -> CommandResult {
+        self.block_accesses += count;
+        self.view.declare_work(self.block_accesses.saturating_mul(BLOCK_ACCESS_COST))
     }
 
     /// Returns the ranks of the members that start with `prefix`. See [`prefix_bounds`].
@@ -172,6 +184,7 @@ impl<'d, 'v, 'c, 's> Dictionary<'d, 'v, 'c, 's> {
             let rank = |bound: &[u8]| members.partition_point(|member| *member < bound);
             return Ok(rank(min)..rank(max));
         }
+        self.declare_block_accesses(1)?;
         self.view.ranks_of_names(&Interval { min: Bound::Included(min), max: Bound::Excluded(max) })
     }
 
@@ -194,6 +207,7 @@ impl<'d, 'v, 'c, 's> Dictionary<'d, 'v, 'c, 's> {
     /// Returns copies of the members that start with `prefix`.
     fn members(&mut self, prefix: &[u8]) -> Result<Members, CommandError> {
         let ranks = self.ranks(prefix)?;
+        self.declare_block_accesses(ranks.len())?;
         let mut members = Members::new();
         self.scan(ranks, |member| members.insert(member.to_vec()).then_some(()))?;
         Ok(members)
@@ -203,6 +217,7 @@ impl<'d, 'v, 'c, 's> Dictionary<'d, 'v, 'c, 's> {
         let mut loaded = BTreeSet::new();
         for completion in completions {
             let ranks = self.ranks(&payload_prefix(&completion.text))?;
+            self.declare_block_accesses(ranks.len())?;
             // Forged members could otherwise have one large payload copied any number of times.
             if !ranks.is_empty() && !loaded.insert(ranks.start) {
                 return Err(CommandError::WrongType);
