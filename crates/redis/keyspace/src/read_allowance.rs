@@ -22,7 +22,7 @@ const MIN_GENERAL_LIMIT: Duration = Duration::from_secs(5);
 
 /// The error message for a request that has exhausted its [`ReadAllowance`].
 pub const BLOCKS_WRITERS_TEXT: &str =
-    "ERR slow reads were blocking all writers: send them outside the transaction or script";
+    "ERR slow commands were blocking all writers: send them outside the transaction or script";
 
 /// The activities that a [`ReadAllowance`] limits separately.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +32,8 @@ pub enum ReadKind {
     /// The part of a search that brings its index up to date. It is measured in elapsed time,
     /// because it may wait for a slow search on another thread.
     IndexWait,
-    /// Any other read. Redis never aborts these, so they get as much time as a script.
+    /// Any other read, including the copying of the catalog for a change. Redis never aborts these,
+    /// so they get as much time as a script.
     Other,
 }
 

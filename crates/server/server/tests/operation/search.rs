@@ -253,6 +253,28 @@ fn searches_of_close_words_end_if_they_take_all_threads_or_one_transaction() {
 }
 
 #[test]
+fn many_catalog_changes_in_a_transaction_give_way_to_writers() {
+    let server = TestServer::new().start();
+    let slow = &mut server.client();
+    let writer = &mut server.client();
+    let terms = Vec::from_iter((0..100_000).map(|number| number.to_string()));
+    run(slow, &format!("FT.DICTADD d {}", terms.join(" ")));
+    let mut requests = vec![vec!["MULTI"]];
+    requests.extend(vec![vec!["FT.DICTADD", "d", "undone"]; 10_000]);
+    requests.push(vec!["EXEC"]);
+    slow.send_all(&requests).unwrap();
+    std::thread::scope(|scope| {
+        let replies =
+            scope.spawn(|| Vec::from_iter(requests.iter().map(|_| slow.read_reply().unwrap())));
+        while !replies.is_finished() {
+            run(writer, "INCR counter");
+        }
+        assert_error(replies.join().unwrap().last().unwrap(), "blocking all writers");
+    });
+    assert_eq!(run_command(slow, "FT.DICTDEL d undone"), run_command(slow, "EXISTS missing"));
+}
+
+#[test]
 fn slow_reads_in_a_transaction_or_script_give_way_to_writers() {
     let server = TestServer::new().set("busy-reply-threshold", 60_000).start();
     let slow = &mut server.client();

@@ -8,6 +8,7 @@ use aryavarth_acl::spec::{CommandProperties, SpecialCommand};
 use aryavarth_indexer::{IndexDefinition, command_error};
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::context::CommandMode;
+use aryavarth_keyspace::read_allowance::ReadKind;
 use aryavarth_query::{SearchError, field_separator_arguments};
 use aryavarth_resp::{Args, OwnedRequest, Reply, cmd};
 use aryavarth_topology::Database;
@@ -149,15 +150,23 @@ pub(super) fn change_and_reply<T: Default + 'static>(
             Ok(())
         });
     }
-    let own =
-        cx.turn.unit.catalog().ok_or(CommandError::text("ERR an index cannot be changed here"))?;
-    // Work on a copy, so that a failed command leaves the transaction's catalog unchanged.
-    let mut changed = Catalog::clone(own);
-    let result = Cell::<T>::default();
-    change(&mut changed, &result)?;
-    *own = Arc::new(changed);
-    write(reply, result.take());
-    Ok(())
+    // Even a short command copies the catalog and a whole word list, while all writers wait.
+    let client = Arc::clone(cx.session.caller_context().flags);
+    client.read_allowance.charge(ReadKind::Other, || -> CommandResult {
+        cx.data_context().work_budget().check_client_alive()?;
+        let own = cx
+            .turn
+            .unit
+            .catalog()
+            .ok_or(CommandError::text("ERR an index cannot be changed here"))?;
+        // Work on a copy, so that a failed command leaves the transaction's catalog unchanged.
+        let mut changed = Catalog::clone(own);
+        let result = Cell::<T>::default();
+        change(&mut changed, &result)?;
+        *own = Arc::new(changed);
+        write(reply, result.take());
+        Ok(())
+    })
 }
 
 /// Parses the arguments of `FT.CREATE`.
