@@ -21,7 +21,7 @@ use crate::terms::{
 
 /// The default limit on the number of terms that a pattern expands to. A limit this high or higher
 /// is treated as unlimited, and the terms are then not counted.
-const UNLIMITED: usize = i32::MAX as usize;
+pub(super) const UNLIMITED: usize = i32::MAX as usize;
 
 /// A callback that receives the text and postings of a term.
 type TermVisitor<'s, 'r> = &'s mut dyn FnMut(&[u8], Postings<'r>) -> Result<()>;

@@ -8,13 +8,14 @@
 use std::cell::Cell;
 use std::sync::Arc;
 
-use aryavarth_query::query::Node;
+use aryavarth_query::query::{Node, Pattern};
 use aryavarth_query::{
     FieldSelection, KeyContent, SearchBudget, SearchError, SearchHost, SlotCoverage, StoredDocument,
 };
 use roaring::RoaringBitmap;
 
 use super::Reader;
+use super::expand::UNLIMITED;
 use crate::error::Result;
 use crate::index::{Index, SavedGraphs};
 
@@ -56,9 +57,28 @@ impl SearchHost for LimitedHost<'_> {
     }
 }
 
+/// Returns whether `node` has a prefix, glob or fuzzy term inside a negation. `is_negated` tells
+/// whether `node` itself is inside one.
+fn has_negated_expansion(node: &Node, is_negated: bool) -> bool {
+    match node {
+        Node::And(nodes, _) | Node::Or(nodes) => {
+            nodes.iter().any(|node| has_negated_expansion(node, is_negated))
+        }
+        Node::Not(node) => has_negated_expansion(node, true),
+        Node::Weighted(_, node) => has_negated_expansion(node, is_negated),
+        Node::Term(_, Pattern::Prefix(_) | Pattern::Glob(_) | Pattern::Fuzzy(..)) => is_negated,
+        _ => false,
+    }
+}
+
 impl Reader<'_> {
     /// Returns the documents of `page` that match `filter`.
     pub(super) fn recheck_page(self, filter: &Node, page: &RoaringBitmap) -> Result<RoaringBitmap> {
+        // In a temporary index, a limited expansion reaches terms that it omits in the whole index,
+        // so its negation would reject documents that have not changed.
+        if self.max_terms < UNLIMITED && has_negated_expansion(filter, false) {
+            return Ok(self.find_matches(filter, page)?.documents);
+        }
         let allowance = Cell::new(Some(page.len() as usize * WORK_PER_DOCUMENT));
         let limited = LimitedHost { host: self.host, allowance };
         let reader = Reader { host: &limited, ..self };

@@ -443,6 +443,25 @@ fn a_page_shows_the_current_state_of_the_documents_that_still_match() {
 }
 
 #[test]
+fn pages_agree_with_their_query_on_the_terms_of_a_limited_expansion() {
+    let server = TestServer::new().start();
+    let client = &mut server.client();
+    run(client, "CONFIG SET search-max-prefix-expansions 200");
+    run(client, "FT.CREATE i SCHEMA t TEXT");
+    for key in 10..30 {
+        let words: Vec<String> = (0..100).map(|it| format!("foo{key}x{it}")).collect();
+        run(client, &format!("HSET {key} t {}", words.join(",")));
+    }
+    // The prefix expands only to the words of the first two keys.
+    let open = "FT.AGGREGATE i -foo* LOAD 1 @__key SORTBY 1 @__key WITHCURSOR COUNT 1";
+    let Reply::Array(first) = run_command(client, open) else { panic!("no page") };
+    let Reply::Integer(id) = first[1] else { panic!("{first:?}") };
+    for key in 13..16 {
+        assert_eq!(read_page(client, id, 1), format!("__key {key}"));
+    }
+}
+
+#[test]
 fn a_refused_page_can_be_read_again() {
     let server = TestServer::new().start();
     let admin = &mut server.client();
