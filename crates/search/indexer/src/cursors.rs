@@ -20,6 +20,8 @@ use aryavarth_query::{
 use aryavarth_resp::{OwnedRequest, Reply};
 use parking_lot::Mutex;
 
+use crate::IndexDefinition;
+
 /// The memory limit for all cursors combined is `1 / MEMORY_DIVISOR` of the client memory limit. It
 /// is a separate budget, so cursors do not count as client memory.
 const MEMORY_DIVISOR: usize = 2;
@@ -37,7 +39,7 @@ const TOO_LARGE: CommandError = CommandError::limit(
      their end, or use FT.CURSOR DEL",
 );
 
-/// Identifies a cursor by the [scope](crate::IndexDefinition::access_scope_hash) of its index and
+/// Identifies a cursor by the [scope](IndexDefinition::access_scope_hash) of its index and
 /// its own id.
 type CursorName = (u128, u64);
 
@@ -67,6 +69,10 @@ impl CursorState {
 struct Open {
     owner: Login,
     options: CursorOptions,
+    /// The id of the index definition with which the cursor was opened.
+    definition_id: u128,
+    /// The number of arguments of the index definition with which the cursor was opened.
+    definition_words: usize,
     /// The state has its own lock, so that loading a page does not block other cursors.
     state: Arc<Mutex<CursorState>>,
     /// The memory used by the cursor, in bytes.
@@ -80,7 +86,7 @@ impl Cursors {
     pub fn open(
         &self,
         data: &Data,
-        (index, options): (u128, CursorOptions),
+        (definition, options): (&IndexDefinition, CursorOptions),
         owner: Login,
         (page, rest): (SearchResults, CursorState),
         reply: &mut Reply<'_>,
@@ -92,7 +98,16 @@ impl Cursors {
         }
         let memory = rest.memory_usage();
         let state = Arc::new(Mutex::new(rest));
-        let new = Open { owner, options, state, memory, last_used: clock::monotonic_now() };
+        let index = definition.access_scope_hash();
+        let new = Open {
+            owner,
+            options,
+            definition_id: definition.id,
+            definition_words: definition.words.args().len(),
+            state,
+            memory,
+            last_used: clock::monotonic_now(),
+        };
         let limit =
             data.client_memory().budget(data.config().hot_settings().max_client_memory()).limit
                 / MEMORY_DIVISOR;
@@ -116,15 +131,21 @@ impl Cursors {
     /// The cursor stays open if `read` fails.
     pub fn read_next_page(
         &self,
-        name: CursorName,
+        (definition, id): (&IndexDefinition, u64),
         reader: &Login,
         count: Option<usize>,
         reply: &mut Reply<'_>,
         read: impl FnOnce(&mut CursorState, usize) -> Result<SearchResults, CommandError>,
     ) -> CommandResult {
+        let name = (definition.access_scope_hash(), id);
         let (state, count) = self
             .change(|open| {
                 let cursor = open.get_mut(&name).filter(|it| it.owner.has_same_user(reader))?;
+                // If the index was dropped and recreated with another schema, the query would
+                // silently skip the remaining documents.
+                if !definition.descends_from(cursor.definition_id, cursor.definition_words) {
+                    return None;
+                }
                 cursor.last_used = clock::monotonic_now();
                 Some((Arc::clone(&cursor.state), count.unwrap_or(cursor.options.count)))
             })
@@ -138,7 +159,7 @@ impl Cursors {
             cursor.last_used = clock::monotonic_now();
             if is_done { open.remove(&name) } else { None }
         });
-        write_page(&page?, if is_done { 0 } else { name.1 }, reply);
+        write_page(&page?, if is_done { 0 } else { id }, reply);
         Ok(())
     }
 

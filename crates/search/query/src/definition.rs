@@ -142,6 +142,13 @@ impl IndexDefinition {
             && filtered.all(|name| self.schema.find_field(name) == old.find_field(name))
     }
 
+    /// Returns whether this is the definition that has the given `id` and `word_count` arguments,
+    /// or the result of appending arguments to it, as `FT.ALTER` does.
+    pub fn descends_from(&self, id: u128, word_count: usize) -> bool {
+        let words = self.words.args();
+        self.id == id || hash([&*self.name].into_iter().chain(words.iter().take(word_count))) == id
+    }
+
     pub fn to_entry(&self) -> IndexEntry {
         self.to_entry_with(self.schema.synonyms.to_pairs())
     }

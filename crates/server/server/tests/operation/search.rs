@@ -462,6 +462,18 @@ fn pages_agree_with_their_query_on_the_terms_of_a_limited_expansion() {
 }
 
 #[test]
+fn a_cursor_does_not_continue_on_another_index_of_the_same_name() {
+    let server = TestServer::new().start();
+    let client = &mut server.client();
+    run(client, "FT.CREATE i SCHEMA n TAG");
+    run_pipeline(client, (0..3).map(|it| format!("HSET {it} n word")));
+    let read = format!("FT.CURSOR READ i {}", open_cursor(client, "LOAD *").unwrap());
+    run(client, "FT.DROPINDEX i");
+    run(client, "FT.CREATE i SCHEMA n NUMERIC");
+    assert_error(&run_command(client, &read), "not found");
+}
+
+#[test]
 fn a_refused_page_can_be_read_again() {
     let server = TestServer::new().start();
     let admin = &mut server.client();

@@ -104,7 +104,7 @@ fn query(
             reader.open(&running).and_then(|mut rows| {
                 let page = reader.next_page(&mut rows, options.count, &running)?;
                 let rest = CursorState { words: search.words.clone(), defaults, rows };
-                let cursor = (search.definition.access_scope_hash(), options);
+                let cursor = (&*search.definition, options);
                 server.search.cursors.open(&server.data, cursor, owner, (page, rest), reply)
             })
         } else {
@@ -132,9 +132,9 @@ fn query(
 fn cursor(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let index = find(cx, &args[2], IfMissing::NoSuchIndex)?;
     let id = parse_i64(&args[3]).ok_or(CommandError::text("Bad cursor ID"))? as u64;
-    let name = (index.access_scope_hash(), id);
     let reader = cx.session.current_login().clone();
     if args.matches_keyword(1, "DEL") && args.len() == 4 {
+        let name = (index.access_scope_hash(), id);
         return cx.offload_and_reply_ok(reply, move |server| {
             server.search.cursors.remove(name, &reader)
         });
@@ -149,7 +149,8 @@ fn cursor(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
     };
     let operation = IndexOperation::Aggregate;
     offload_search(cx, operation, (index, args), reply, move |search, server, reply| {
-        server.search.cursors.read_next_page(name, &reader, count, reply, |state, count| {
+        let cursor = (&*search.definition, id);
+        server.search.cursors.read_next_page(cursor, &reader, count, reply, |state, count| {
             let words = state.words.args();
             let (request, running) = search.parse(words, server, state.defaults)?;
             let pages = CursorReader { server, search, words, request: &request };
