@@ -290,6 +290,28 @@ mod tests {
     }
 
     #[test]
+    fn a_lookup_finds_the_newest_write_before_and_after_sorting() {
+        let write_queues = fake_write_queues(1);
+        let id = CollectionId::new(Slot::for_key(b"key"), 1);
+        let mut state = write_queues.get(QueueId::FIRST).lock();
+        let key = |suffix: u8| id.element_key(CollectionPart::Items, &[suffix]);
+        let steps: [(u8, Option<&str>, Option<&str>); 6] = [
+            (9, Some("later"), None),
+            (3, Some("old"), Some("old")),
+            (3, Some("new"), Some("new")),
+            (1, Some("earlier"), Some("new")),
+            (3, None, Some("earlier")),
+            (5, Some("equal"), Some("equal")),
+        ];
+        for (suffix, value, expected) in steps {
+            state.stage_element(&key(suffix), value.map(str::as_bytes));
+            let found = state.changed_records(id).unwrap().find_at_or_before(&key(5));
+            assert_eq!(found.map(|record| record.value), expected.map(str::as_bytes));
+            state.propose_now();
+        }
+    }
+
+    #[test]
     fn a_rollback_restores_earlier_changes() {
         let write_queues = fake_write_queues(1);
         let id = CollectionId::new(Slot::for_key(b"key"), 1);

@@ -1,10 +1,13 @@
 //! An index of each collection's uncommitted records, in key order.
 //!
+//! A collection's changes are sorted only when a read needs that. A lookup of one element among a
+//! few writes scans them instead.
+//!
 //! # Invariants
 //! - Once a collection has been sorted, every record changed by the open batch or a batch in flight
 //!   appears in either `set` or `removed`, with its newest change.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
@@ -17,6 +20,8 @@ use crate::{BatchId, BatchNumber, InFlight, QueueState};
 
 /// Number of collections for which the index retains capacity when it is cleared.
 const KEPT: usize = 56;
+/// Maximum number of writes that a lookup scans instead of sorting them.
+const MAX_SCANNED: usize = 6;
 
 /// Identifies an operation by its batch number and its index within that batch.
 type OperationPosition = (BatchNumber, usize);
@@ -27,18 +32,24 @@ pub(super) struct SortedChangeIndex(ById<Collection>);
 
 #[derive(Debug, Default)]
 struct Collection {
+    /// The positions of all uncommitted operations on the collection, oldest first.
+    places: SmallVec<[OperationPosition; 4]>,
+    sorted: OnceCell<SortedChanges>,
+    may_have_removals: bool,
+    /// Upper bound on the number of elements in any written record.
+    widest: u64,
+    /// The parts of the collection that may have changes, as a union of [`part_bit`]s.
+    parts: u64,
+}
+
+#[derive(Debug, Default)]
+struct SortedChanges {
     set: Keys,
     /// The keys of removed records. They are kept separate from `set`, so that a search does not
     /// have to skip over every element recently popped from a list.
     removed: Keys,
-    /// The positions of all uncommitted operations on the collection, oldest first.
-    places: SmallVec<[OperationPosition; 4]>,
-    /// Number of leading entries of `places` that have been merged into `set` and `removed`.
-    sorted: usize,
-    /// Upper bound on the number of elements in any record in `set`.
-    widest: u64,
-    /// The parts of the collection that may have changes, as a union of [`part_bit`]s.
-    parts: u64,
+    /// Number of the collection's oldest operations that have been merged into `set` and `removed`.
+    merged: usize,
 }
 
 #[derive(Debug)]
@@ -61,9 +72,18 @@ fn part_bit(key: &[u8]) -> u64 {
     part_prefix(key).last().map_or(0, |part| 1_u64.rotate_left(u32::from(*part)))
 }
 
-impl Collection {
+impl SortedChanges {
+    /// Merges the operations that have been appended to `places` since the last call.
+    fn catch_up(&mut self, places: &[OperationPosition], batches: UncommittedBatches<'_>) {
+        while let Some(&place) = places.get(self.merged) {
+            let Operation { key, effect, .. } = batches.operation(place);
+            self.insert(place, key, effect);
+            self.merged += 1;
+        }
+    }
+
     fn insert(&mut self, place: OperationPosition, key: &[u8], effect: WriteEffect<'_>) {
-        let Collection { set, removed, .. } = self;
+        let SortedChanges { set, removed, .. } = self;
         let (to, from) =
             if effect == WriteEffect::Remove { (removed, set) } else { (set, removed) };
         from.remove(key);
@@ -92,29 +112,29 @@ impl SortedChangeIndex {
         let collection = self.0.entry(id).or_default();
         collection.widest = elements(effect).max(collection.widest);
         collection.parts |= part_bit(key);
+        collection.may_have_removals |= effect == WriteEffect::Remove;
         if collection.places.last().is_none_or(|last| *last < position) {
             collection.places.push(position);
-        } else if collection.places.get(collection.sorted).is_none_or(|first| position < *first)
-            && (effect == WriteEffect::Remove || !collection.removed.is_empty())
+        } else if let Some(sorted) = collection.sorted.get_mut()
+            && collection.places.get(sorted.merged).is_none_or(|first| position < *first)
+            && (effect == WriteEffect::Remove || !sorted.removed.is_empty())
         {
             // Reindex the record, because a removal may have replaced a value, or vice versa.
-            collection.insert(position, key, effect);
+            sorted.insert(position, key, effect);
         }
     }
 
-    /// Merges a collection's latest changes into its sorted maps, and returns whether the
-    /// collection has any uncommitted changes. The merge is done lazily because most collections
-    /// are not read again before their changes commit.
+    /// Merges a collection's latest changes into its sorted maps, if it has any yet, and returns
+    /// whether the collection has uncommitted changes. The merge is done lazily because most
+    /// collections are not read again before their changes commit.
     pub fn sort_collection_changes(
         &mut self,
         id: CollectionId,
         batches: UncommittedBatches<'_>,
     ) -> bool {
         let Some(collection) = self.0.get_mut(&id) else { return false };
-        while let Some(&place) = collection.places.get(collection.sorted) {
-            let Operation { key, effect, .. } = batches.operation(place);
-            collection.insert(place, key, effect);
-            collection.sorted += 1;
+        if let Some(sorted) = collection.sorted.get_mut() {
+            sorted.catch_up(&collection.places, batches);
         }
         true
     }
@@ -140,7 +160,7 @@ impl SortedChangeIndex {
     pub fn remove_completed_batch(&mut self, number: BatchNumber, batch: &WriteBatch) {
         for Operation { key, .. } in batch.operations().filter(|it| it.keyspace == KEYSPACE) {
             let Some(id) = CollectionId::from_element_key(key) else { continue };
-            let Some(Collection { set, removed, places, sorted, .. }) = self.0.get_mut(&id) else {
+            let Some(Collection { places, sorted, .. }) = self.0.get_mut(&id) else {
                 continue;
             };
             if places.last().is_none_or(|(newest, _)| *newest <= number) {
@@ -150,8 +170,11 @@ impl SortedChangeIndex {
             if places[0].0 <= number {
                 let completed = places.partition_point(|place| place.0 <= number);
                 places.drain(..completed);
-                *sorted = sorted.saturating_sub(completed);
+                if let Some(sorted) = sorted.get_mut() {
+                    sorted.merged = sorted.merged.saturating_sub(completed);
+                }
             }
+            let Some(SortedChanges { set, removed, .. }) = sorted.get_mut() else { continue };
             for keys in [set, removed] {
                 if keys.get(key).is_some_and(|change| change.place.0 == number) {
                     keys.remove(key);
@@ -186,10 +209,21 @@ pub struct ChangedRecord<'s> {
     pub is_block: bool,
     /// Number of elements in the record.
     pub elements: u64,
-    change: &'s Change,
+    /// The record's entry in the sorted maps, or `None` if it was found by a scan.
+    change: Option<&'s Change>,
 }
 
-impl ChangedRecord<'_> {
+impl<'s> ChangedRecord<'s> {
+    #[inline]
+    fn new(operation: Operation<'s>, change: Option<&'s Change>) -> ChangedRecord<'s> {
+        let Operation { key, effect, .. } = operation;
+        let (value, is_block) = match effect {
+            WriteEffect::Set { value, tag, .. } => (value, tag == ValueTag::BLOCK),
+            WriteEffect::Remove => (&[][..], false),
+        };
+        ChangedRecord { key, value, is_block, elements: elements(effect), change }
+    }
+
     /// Returns how many elements this record contains in the given store version, calling `count`
     /// unless the answer is cached.
     ///
@@ -200,27 +234,31 @@ impl ChangedRecord<'_> {
         version: u64,
         count: impl FnOnce() -> Result<u64, E>,
     ) -> Result<u64, E> {
-        match self.change.stored.get() {
+        let Some(change) = self.change else { return count() };
+        match change.stored.get() {
             Some((known, stored)) if known == version => Ok(stored.into()),
-            _ => count().inspect(|stored| self.change.stored.set(Some((version, *stored as u8)))),
+            _ => count().inspect(|stored| change.stored.set(Some((version, *stored as u8)))),
         }
     }
 }
 
 impl<'s> ChangedRecords<'s> {
     #[inline]
-    fn operation(self, place: OperationPosition) -> Operation<'s> {
-        UncommittedBatches(&self.state.in_flight, &self.state.open.batch).operation(place)
+    fn batches(self) -> UncommittedBatches<'s> {
+        UncommittedBatches(&self.state.in_flight, &self.state.open.batch)
+    }
+
+    fn sorted(self) -> &'s SortedChanges {
+        self.collection.sorted.get_or_init(|| {
+            let mut sorted = SortedChanges::default();
+            sorted.catch_up(&self.collection.places, self.batches());
+            sorted
+        })
     }
 
     #[inline]
     fn record(self, change: &'s Change) -> ChangedRecord<'s> {
-        let Operation { key, effect, .. } = self.operation(change.place);
-        let (value, is_block) = match effect {
-            WriteEffect::Set { value, tag, .. } => (value, tag == ValueTag::BLOCK),
-            WriteEffect::Remove => (&[][..], false),
-        };
-        ChangedRecord { key, value, is_block, elements: elements(effect), change }
+        ChangedRecord::new(self.batches().operation(change.place), Some(change))
     }
 
     /// Returns the newest batch that changes the collection.
@@ -229,21 +267,28 @@ impl<'s> ChangedRecords<'s> {
     }
 
     pub fn has_removed_records(self) -> bool {
-        !self.collection.removed.is_empty()
+        self.collection.may_have_removals && !self.sorted().removed.is_empty()
     }
 
     pub fn is_removed(self, key: &[u8]) -> bool {
-        self.collection.removed.contains_key(key)
+        self.collection.may_have_removals && self.sorted().removed.contains_key(key)
     }
 
     /// Returns whether the record has an uncommitted write or removal.
     pub fn contains(self, key: &[u8]) -> bool {
-        self.collection.set.contains_key(key) || self.is_removed(key)
+        self.sorted().set.contains_key(key) || self.is_removed(key)
     }
 
     /// Returns the written record with the greatest key that is less than or equal to `key`.
     pub fn find_at_or_before(self, key: &[u8]) -> Option<ChangedRecord<'s>> {
-        let last = self.collection.set.range::<[u8], _>((Unbounded, Included(key))).next_back();
+        let Collection { places, sorted, may_have_removals, .. } = self.collection;
+        if sorted.get().is_none() && !*may_have_removals && places.len() <= MAX_SCANNED {
+            let writes = places.iter().map(|place| self.batches().operation(*place));
+            // Among writes to the same key, `max_by_key` returns the last, which is the newest.
+            let last = writes.filter(|write| write.key <= key).max_by_key(|write| write.key);
+            return last.map(|write| ChangedRecord::new(write, None));
+        }
+        let last = self.sorted().set.range::<[u8], _>((Unbounded, Included(key))).next_back();
         last.map(|(_, change)| self.record(change))
     }
 
@@ -251,14 +296,14 @@ impl<'s> ChangedRecords<'s> {
         self,
         range: (&[u8], &[u8]),
     ) -> impl DoubleEndedIterator<Item = ChangedRecord<'s>> + use<'s> {
-        self.between(&self.collection.set, range)
+        self.between(&self.sorted().set, range)
     }
 
     pub fn removals_in_range(
         self,
         range: (&[u8], &[u8]),
     ) -> impl Iterator<Item = ChangedRecord<'s>> + use<'s> {
-        self.between(&self.collection.removed, range)
+        self.between(&self.sorted().removed, range)
     }
 
     fn between(
@@ -279,11 +324,11 @@ impl<'s> ChangedRecords<'s> {
     /// Maps the sample index `sample_index` to a record and to the position of an element within
     /// that record. Returns `None` if the index does not correspond to any element.
     pub fn record_at_sample_index(self, sample_index: u64) -> Option<(ChangedRecord<'s>, usize)> {
-        let Collection { set, places, widest, .. } = self.collection;
+        let Collection { places, widest, .. } = self.collection;
         let place = *places.get(sample_index.checked_div(*widest)? as usize)?;
         let number = sample_index % widest;
-        let record =
-            self.record(set.get(self.operation(place).key).filter(|it| it.place == place)?);
+        let key = self.batches().operation(place).key;
+        let record = self.record(self.sorted().set.get(key).filter(|it| it.place == place)?);
         (number < record.elements).then_some((record, number as usize))
     }
 }
