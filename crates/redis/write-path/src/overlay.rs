@@ -6,10 +6,11 @@
 //! - For the operations before `indexed`, `slots` maps each key to its newest operation.
 //! - `slots` is either empty, or has a power-of-two length and is at most half full.
 
-use std::hash::{BuildHasher, Hasher, RandomState};
+use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;
 
 use aryavarth::{KeyspaceNumber, Operation, WriteBatch};
+use siphasher::sip::SipHasher13;
 
 /// Maximum number of operations in a batch that is scanned linearly instead of being indexed.
 const FEW: usize = 4;
@@ -21,6 +22,9 @@ const SLOTS_KEPT: usize = 1 << 13;
 pub struct Overlay {
     slots: Vec<u32>,
     indexed: usize,
+    /// The keyspaces of the indexed operations, as a union of [`keyspace_bit`]s. A batch often
+    /// changes only elements, and the keys of their collections then need not be hashed.
+    keyspaces: u64,
 }
 
 impl Overlay {
@@ -38,6 +42,7 @@ impl Overlay {
             self.slots.fill(0);
         }
         self.indexed = 0;
+        self.keyspaces = 0;
         if self.slots.capacity() > SLOTS_KEPT {
             self.slots = Vec::new();
         }
@@ -66,6 +71,9 @@ impl Overlay {
             return (0..batch.len()).rfind(|number| is_on(batch, *number, keyspace, key));
         }
         self.index(batch);
+        if self.keyspaces & keyspace_bit(keyspace) == 0 {
+            return None;
+        }
         let hash = *hash.get_or_insert_with(|| hash_key(keyspace, key));
         (self.slots[self.slot(batch, keyspace, key, hash)] as usize).checked_sub(1)
     }
@@ -89,6 +97,7 @@ impl Overlay {
         if found.is_none() {
             self.indexed += 1;
             self.slots[slot] = self.indexed as u32;
+            self.keyspaces |= keyspace_bit(keyspace);
         }
         found
     }
@@ -104,6 +113,7 @@ impl Overlay {
             let Operation { keyspace, key, .. } = batch.operation(number);
             let slot = self.slot(batch, keyspace, key, hash_key(keyspace, key));
             self.slots[slot] = number as u32 + 1;
+            self.keyspaces |= keyspace_bit(keyspace);
         }
         self.indexed = batch.len();
     }
@@ -124,11 +134,15 @@ impl Overlay {
 
 /// Hashes a key under a secret that all overlays of the process share.
 fn hash_key(keyspace: KeyspaceNumber, key: &[u8]) -> u64 {
-    static SECRET: LazyLock<RandomState> = LazyLock::new(RandomState::new);
-    let mut hasher = SECRET.build_hasher();
-    hasher.write(key);
-    hasher.write_u16(keyspace.0);
-    hasher.finish()
+    static SECRET: LazyLock<[u64; 2]> =
+        LazyLock::new(|| [0_u8, 1].map(|half| RandomState::new().hash_one(half)));
+    let [first, second] = *SECRET;
+    SipHasher13::new_with_keys(first, second ^ u64::from(keyspace.0)).hash(key)
+}
+
+/// Returns a bit that stands for `keyspace`. Several keyspaces may share a bit.
+fn keyspace_bit(keyspace: KeyspaceNumber) -> u64 {
+    1_u64.rotate_left(u32::from(keyspace.0))
 }
 
 /// Returns the number of slots to use for a batch with this many operations.
