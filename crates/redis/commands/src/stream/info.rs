@@ -10,7 +10,7 @@ use aryavarth_resp::{Args, Reply};
 use aryavarth_types::stream::{Group, Groups, Stream, StreamBounds, StreamId};
 use aryavarth_types::time_to_live::CurrentTime;
 
-use super::{unix_millis, write_entries, write_entry, write_id};
+use super::{reply_from_groups, unix_millis, write_entries, write_entry, write_id};
 use crate::definition::Command;
 use crate::help;
 
@@ -62,8 +62,16 @@ const SUBCOMMANDS: &[Command] = &[
 /// `XINFO CONSUMERS key group`
 fn consumers(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let now = cx.ttl_base_time().time;
-    let (_, mut groups) = open(cx, &args[2], &[StreamLoadScope::Consumers(&args[3])])?;
-    let group = groups.remove(&args[3]).ok_or_else(|| no_such_group_error(&args[2], &args[3]))?;
+    let needed = [StreamLoadScope::Consumers(&args[3])];
+    reply_from_groups(cx, &args[2], &needed, reply, |_, groups, reply| {
+        let group = groups.get(&args[3]).ok_or_else(|| no_such_group_error(&args[2], &args[3]))?;
+        write_consumer_summaries(reply, group, now);
+        Ok(())
+    })?
+    .ok_or(CommandError::NoSuchKey)
+}
+
+fn write_consumer_summaries(reply: &mut Reply<'_>, group: &Group, now: i64) {
     reply.array_header(group.consumer_count());
     let consumers = group.consumers.iter().zip(group.pending_counts());
     for (consumer, pending) in consumers.filter(|(it, _)| !it.holds_nacked_entries()) {
@@ -75,34 +83,24 @@ fn consumers(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
             .map_key("inactive")
             .integer(consumer.active_at.map_or(-1, |active_at| now.saturating_sub(active_at)));
     }
-    Ok(())
 }
 
 /// `XINFO GROUPS key`
 fn groups(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (extent, groups) =
-        open(cx, &args[2], &[StreamLoadScope::FirstEntry, StreamLoadScope::GroupTotals])?;
-    reply.array_header(groups.len());
-    for (name, group) in &groups {
-        reply.map_header(6);
-        reply.map_key("name").bulk(name);
-        reply.map_key("consumers").unsigned_integer(group.consumer_count());
-        reply.map_key("pending").unsigned_integer(group.pending_count());
-        write_progress(&extent, group, reply);
-    }
-    Ok(())
-}
-
-fn open(
-    cx: &mut Context<'_, '_>,
-    key: &[u8],
-    needed: &[StreamLoadScope<'_>],
-) -> Result<(StreamBounds, Groups), CommandError> {
-    let found = cx.stream(key).with_loaded_parts(needed, |stream| {
-        (StreamBounds::from_stream(stream), decode_groups(stream))
-    })?;
-    let (extent, groups) = found.ok_or(CommandError::NoSuchKey)?;
-    Ok((extent, groups?))
+    let needed = [StreamLoadScope::FirstEntry, StreamLoadScope::GroupTotals];
+    reply_from_groups(cx, &args[2], &needed, reply, |stream, groups, reply| {
+        let extent = StreamBounds::from_stream(stream);
+        reply.array_header(groups.len());
+        for (name, group) in groups {
+            reply.map_header(6);
+            reply.map_key("name").bulk(name);
+            reply.map_key("consumers").unsigned_integer(group.consumer_count());
+            reply.map_key("pending").unsigned_integer(group.pending_count());
+            write_progress(&extent, group, reply);
+        }
+        Ok(())
+    })?
+    .ok_or(CommandError::NoSuchKey)
 }
 
 /// Writes the three fields that describe a group's progress: `last-delivered-id`, `entries-read`
@@ -151,7 +149,8 @@ fn stream(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
             }
             Some(count) => {
                 write_summary(reply, stream, 9, time);
-                write_all(reply, stream, &decode_groups(stream)?, (count, now));
+                let groups = decode_groups(stream)?;
+                write_all(reply, stream, &groups, (count, now));
             }
         }
         Ok(())

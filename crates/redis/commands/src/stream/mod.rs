@@ -28,10 +28,12 @@ pub(crate) mod release;
 mod trim_options;
 
 use aryavarth_keyspace::Context;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_keyspace::handles::stream::{StreamLoadScope, decode_groups};
 use aryavarth_resp::Reply;
 use aryavarth_types::integer;
 use aryavarth_types::listpack::ListpackItem;
-use aryavarth_types::stream::{StreamBlockEntry, StreamId};
+use aryavarth_types::stream::{Groups, Stream, StreamBlockEntry, StreamId};
 
 /// Returns the command's start time in milliseconds since the Unix epoch, for generating entry IDs.
 fn unix_millis(cx: &Context<'_, '_>) -> u64 {
@@ -73,4 +75,23 @@ fn write_content(reply: &mut Reply<'_>, entry: &StreamBlockEntry<'_>) {
 fn write_entries(reply: &mut Reply<'_>, entries: &[StreamBlockEntry<'_>]) {
     reply.array_header(entries.len());
     entries.iter().for_each(|entry| write_entry(reply, entry));
+}
+
+/// Loads the `needed` parts of a stream, and lets `write` build the reply from its consumer groups
+/// without copying them. Returns `None` if the stream does not exist.
+fn reply_from_groups(
+    cx: &mut Context<'_, '_>,
+    key: &[u8],
+    needed: &[StreamLoadScope<'_>],
+    reply: &mut Reply<'_>,
+    write: impl Fn(&Stream<'_>, &Groups, &mut Reply<'_>) -> CommandResult,
+) -> Result<Option<()>, CommandError> {
+    let start = reply.buffer().len();
+    let written = cx.stream(key).with_loaded_parts(needed, |stream| -> CommandResult {
+        // The callback may run twice, in which case only its second reply is kept.
+        reply.buffer().truncate(start);
+        let groups = decode_groups(stream)?;
+        write(stream, &groups, reply)
+    })?;
+    written.transpose()
 }

@@ -5,13 +5,13 @@ use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_keyspace::handles::stream::{
-    PendingRange, StreamLoadScope, decode_groups, no_such_key_or_group_error,
+    PendingRange, StreamLoadScope, no_such_key_or_group_error,
 };
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::integer;
 use aryavarth_types::stream::{Group, StreamId};
 
-use super::write_id;
+use super::{reply_from_groups, write_id};
 use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("xpending", xpending)
@@ -48,15 +48,16 @@ fn xpending(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
         None => StreamLoadScope::PendingEnds(&args[2]),
         Some(range) => StreamLoadScope::PendingRange(&args[2], range),
     };
-    let groups = cx.stream(&args[1]).with_loaded_parts(&[needed], decode_groups)?;
-    let mut groups = groups.transpose()?.unwrap_or_default();
-    let group =
-        groups.remove(&args[2]).ok_or_else(|| no_such_key_or_group_error(&args[1], &args[2]))?;
-    match range {
-        None => summarize(&group, reply),
-        Some(range) => list(&group, &range, now, reply),
-    }
-    Ok(())
+    let missing = || no_such_key_or_group_error(&args[1], &args[2]);
+    reply_from_groups(cx, &args[1], &[needed], reply, |_, groups, reply| {
+        let group = groups.get(&args[2]).ok_or_else(missing)?;
+        match &range {
+            None => summarize(group, reply),
+            Some(range) => list(group, range, now, reply),
+        }
+        Ok(())
+    })?
+    .ok_or_else(missing)
 }
 
 /// Replies with the total number of pending entries, the lowest and highest pending ID, and a count

@@ -191,3 +191,19 @@ fn a_change_of_one_entry_writes_at_most_a_kibibyte() {
         });
     }
 }
+
+#[test]
+fn group_totals_are_exact_with_few_and_many_consumers() {
+    with_client(|client, _| {
+        let mut stream = Whole::default();
+        (0..50).for_each(|_| stream.add(client, "", "f", 100));
+        run(client, "XGROUP CREATE s g 0");
+        for consumers in 0..8 {
+            let reply = run(client, "XINFO GROUPS s");
+            let totals: Vec<usize> =
+                reply.lines().filter_map(|line| line.strip_prefix(':')?.parse().ok()).collect();
+            assert_eq!(totals[..2], [consumers, 3 * consumers], "{reply}");
+            run(client, &format!("XREADGROUP GROUP g c{consumers} COUNT 3 STREAMS s >"));
+        }
+    });
+}

@@ -290,7 +290,7 @@ fn encode_consumer(consumer: &Consumer, pending: usize, first: Option<StreamId>)
 }
 
 /// Decodes a stored consumer. Returns `None` if it is malformed.
-pub(crate) fn decode_consumer(name: &[u8], mut value: &[u8]) -> Option<Consumer> {
+pub fn decode_consumer(name: &[u8], mut value: &[u8]) -> Option<Consumer> {
     Some(Consumer {
         name: name.to_vec(),
         seen_at: zigzag_decode(read_varint(&mut value)?),

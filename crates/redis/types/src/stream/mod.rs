@@ -42,11 +42,10 @@ use std::collections::VecDeque;
 
 pub use self::block::{Block, BlockIdSummary, BlockSizeLimits, BlockSummary, StreamBlockEntry};
 pub use self::deletion::{DeletionPolicy, PerEntryTrimmer};
-pub(crate) use self::elements::decode_consumer;
 pub use self::elements::{
     ElementKey, GROUP_KEYS, LoadedElement, MAX_GROUP_NAME_LENGTH, MAX_INDEXED_GROUP_NAME_LENGTH,
-    PIECE_KEYS, PendingElement, PendingList, REMOVED_LIST_KEYS, decode_block_piece, is_packable,
-    is_valid_element, piece_key, state_key,
+    PIECE_KEYS, PendingElement, PendingList, REMOVED_LIST_KEYS, decode_block_piece,
+    decode_consumer, is_packable, is_valid_element, piece_key, state_key,
 };
 pub(crate) use self::group::decode_group_record;
 pub use self::group::{Consumer, Group, Groups, PendingEntry};
@@ -287,7 +286,7 @@ impl<'a> Stream<'a> {
 
     /// Like [`groups`](Stream::groups), but borrows the groups of a large stream instead of cloning
     /// them.
-    fn decoded_groups(&self) -> Option<Cow<'_, Groups>> {
+    pub fn decoded_groups(&self) -> Option<Cow<'_, Groups>> {
         match &self.groups {
             StoredGroups::Packed(pack) => group::decode(pack).map(Cow::Owned),
             StoredGroups::Separate(groups) => Some(Cow::Borrowed(groups)),

@@ -63,13 +63,17 @@ impl<'k> TrackedMessage<'k> {
     }
 
     pub fn key_suffix(self, index_kind: MessageIndexKind) -> Vec<u8> {
-        let prefix = index_kind.prefix(self.epoch);
-        let producer = sized(self.producer);
+        let TrackedMessage { producer, name, .. } = self;
+        let kind = [index_kind as u8];
+        let epoch = self.epoch.to_be_bytes();
+        let length = (producer.len() as u16).to_be_bytes();
         let id = sortable_id_bytes(self.id);
         match index_kind {
-            MessageIndexKind::Name => [&prefix[..], &producer, self.name].concat(),
-            MessageIndexKind::Producer => [&prefix[..], &producer, &id, self.name].concat(),
-            MessageIndexKind::Age => [&prefix[..], &id, &producer, self.name].concat(),
+            MessageIndexKind::Name => [&kind[..], &epoch, &length, producer, name].concat(),
+            MessageIndexKind::Producer => {
+                [&kind[..], &epoch, &length, producer, &id, name].concat()
+            }
+            MessageIndexKind::Age => [&kind[..], &epoch, &id, &length, producer, name].concat(),
         }
     }
 

@@ -29,6 +29,8 @@ mod removal;
 mod stored_pieces;
 mod trim;
 
+use std::borrow::Cow;
+
 use aryavarth_settings::KeyEvents;
 use aryavarth_types::list::ListEnd;
 use aryavarth_types::stream::{
@@ -289,6 +291,6 @@ fn next_id(
 
 /// Decodes the consumer groups of a stream that was passed to a
 /// [view](StreamHandle::with_loaded_parts) callback.
-pub fn decode_groups(stream: &Stream<'_>) -> Result<Groups, CommandError> {
-    stream.groups().ok_or(MALFORMED)
+pub fn decode_groups<'s>(stream: &'s Stream<'_>) -> Result<Cow<'s, Groups>, CommandError> {
+    stream.decoded_groups().ok_or(MALFORMED)
 }

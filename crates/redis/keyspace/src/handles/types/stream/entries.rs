@@ -189,6 +189,9 @@ fn consume_piece(range: &mut EntryRange, piece: &Block<'_>) -> bool {
     for entry in piece.live_entries() {
         let is_wanted = (range.from..=range.to).contains(&entry.id);
         range.count = range.count.saturating_sub(usize::from(is_wanted));
+        if range.count == 0 {
+            return false;
+        }
         last = Some(entry.id);
     }
     let has_more = match range.end {

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeSet, HashMap};
 
-use aryavarth_types::elements::{CollectionId, CollectionPart, Element};
+use aryavarth_types::elements::{CollectionId, CollectionPart};
 use aryavarth_types::list::ListEnd;
 use aryavarth_types::stream::{
     ElementKey, GROUP_KEYS, Group, MAX_GROUP_NAME_LENGTH, MAX_INDEXED_GROUP_NAME_LENGTH,
-    PendingElement, PendingList, RELEASED_ENTRY_HOLDER, StreamId,
+    PendingElement, PendingList, RELEASED_ENTRY_HOLDER, StreamId, decode_consumer,
 };
 
 use super::open::{LargeStreamElements, StreamEditor};
@@ -20,6 +20,35 @@ use crate::random::random;
 /// Maximum number of pending entries for which one command builds the delivery-time index.
 const MOST_ORDERED_AT_ONCE: usize = 1000;
 
+/// Maximum number of consumers that are read in order to compute the totals of their group.
+const MAX_SUMMED_CONSUMERS: usize = 4;
+
+/// Returns the numbers of consumers and pending entries in `list` from its consumers' records,
+/// which takes fewer index searches than counting the elements in both key ranges. Returns
+/// `None` if there are too many consumers, or if one of them is the hidden consumer of `XNACK`.
+fn sum_consumers(
+    elements: &mut Elements<'_, '_, '_>,
+    list: PendingList<'_>,
+) -> Result<Option<(usize, usize)>, CommandError> {
+    let (from, to) = list.consumer_key_range();
+    let walk = elements.range_cursor(CollectionPart::Stream, &from, Some(&to), ListEnd::Left);
+    let mut walk = walk.with_size_hint(MAX_SUMMED_CONSUMERS + 1);
+    let mut consumers = 0;
+    let mut pending = 0_usize;
+    while let Some(element) = walk.next(elements)? {
+        let Some(ElementKey::Consumer(_, name)) = ElementKey::parse(element.suffix()) else {
+            return Err(MALFORMED);
+        };
+        if consumers == MAX_SUMMED_CONSUMERS || name == RELEASED_ENTRY_HOLDER {
+            return Ok(None);
+        }
+        let consumer = decode_consumer(name, element.value).ok_or(MALFORMED)?;
+        consumers += 1;
+        pending = pending.checked_add(consumer.not_loaded).ok_or(MALFORMED)?;
+    }
+    Ok(Some((consumers, pending)))
+}
+
 impl StreamEditor {
     /// Returns the collection ID of a large stream and the pending list of a loaded group.
     fn stored_list<'g>(&self, group: &'g [u8]) -> Option<(CollectionId, PendingList<'g>)> {
@@ -28,7 +57,7 @@ impl StreamEditor {
 
     /// Loads a group without its consumers and pending entries, if it exists.
     pub(super) fn load_group(&mut self, cx: &mut Context<'_, '_>, name: &[u8]) -> CommandResult {
-        if name.len() > MAX_GROUP_NAME_LENGTH {
+        if name.len() > MAX_GROUP_NAME_LENGTH || self.value.group(name).is_some() {
             return Ok(());
         }
         self.load_element(cx, ElementKey::Group(name))
@@ -89,8 +118,13 @@ impl StreamEditor {
         cx: &mut Context<'_, '_>,
         group: &[u8],
     ) -> CommandResult {
-        self.load_consumer(cx, group, RELEASED_ENTRY_HOLDER)?;
         let Some((id, list)) = self.stored_list(group) else { return Ok(()) };
+        let totals = sum_consumers(&mut Elements::open_stream(cx, id), list)?;
+        if let Some((consumers, pending)) = totals {
+            self.value.set_group_counts(group, consumers, pending);
+            return Ok(());
+        }
+        self.load_consumer(cx, group, RELEASED_ENTRY_HOLDER)?;
         let mut elements = Elements::open_stream(cx, id);
         let mut count = |(from, to): (Vec<u8>, Vec<u8>)| {
             elements
@@ -322,17 +356,15 @@ impl StreamEditor {
         group: &[u8],
     ) -> CommandResult {
         self.load_consumers(cx, group)?;
-        self.load_pending_entries(cx, group, &PendingRange { count: 1, ..PendingRange::ALL })?;
         let Some((id, list)) = self.stored_list(group) else { return Ok(()) };
-        let behind = ElementKey::Pending(list, StreamId::MAX).exclusive_end_suffix();
+        let (from, to) = list.entry_key_range(StreamId::MIN, StreamId::MAX);
         let mut elements = Elements::open_stream(cx, id);
-        let last = elements.adjacent_element(CollectionPart::Stream, &behind, ListEnd::Right)?;
-        // If the group has no pending entries, the search finds an unrelated element.
-        let is_pending = |last: &Element| match ElementKey::parse(last.suffix()) {
-            Some(ElementKey::Pending(other, _)) => other == list,
-            _ => false,
-        };
-        last.filter(is_pending).map_or(Ok(()), |last| self.insert(last))
+        for end in [ListEnd::Left, ListEnd::Right] {
+            let walk = elements.range_cursor(CollectionPart::Stream, &from, Some(&to), end);
+            let Some(element) = walk.first(&mut elements)? else { break };
+            self.insert(element)?;
+        }
+        Ok(())
     }
 
     /// Removes a group with its consumers and pending entries, and returns whether it existed.
@@ -361,12 +393,13 @@ impl StreamEditor {
         consumer: &[u8],
     ) -> Result<Option<usize>, CommandError> {
         self.load_for_removal(cx, group, consumer)?;
-        let mut groups = self.groups()?;
-        let Some(group) = groups.get_mut(group) else { return Ok(None) };
-        let Ok(place) = group.find_consumer(consumer) else { return Ok(None) };
-        let pending = group.remove_consumer_at(place);
-        self.value.set_groups(&groups);
-        Ok(Some(pending))
+        let mut groups = self.take_groups()?;
+        let pending = groups.get_mut(group).and_then(|group| {
+            let index = group.find_consumer(consumer).ok()?;
+            Some(group.remove_consumer_at(index))
+        });
+        self.value.restore_groups(groups);
+        Ok(pending)
     }
 
     /// Marks all consumers and pending entries of a loaded group for background removal. The caller
@@ -405,6 +438,9 @@ impl StreamEditor {
     ) -> CommandResult {
         self.load_consumer(cx, group, consumer)?;
         let (own, _) = self.value.consumer_pending_summary(group, consumer);
+        if own == 0 {
+            return Ok(());
+        }
         let others = self.stored_in_list(cx, group)?.saturating_sub(own + 1);
         // Either remove this consumer's pending entries or move all the others to a new list,
         // whichever is cheaper. Moving an entry writes two elements, so it costs twice as much as

@@ -263,7 +263,7 @@ impl StreamEditor {
     /// Returns a copy of the loaded groups. Use [`Stream::set_groups`] to apply changes made to the
     /// copy.
     pub fn groups(&self) -> Result<Groups, CommandError> {
-        super::decode_groups(&self.value)
+        self.value.groups().ok_or(MALFORMED)
     }
 
     /// Writes the stream's changes and publishes `event`, which is `None` for some group

@@ -260,7 +260,8 @@ fn first_suffixes(
     most: usize,
 ) -> Result<Vec<Vec<u8>>, CommandError> {
     let mut elements = Elements::open_stream(cx, collection);
-    let mut walk = elements.range_cursor(CollectionPart::Stream, from, Some(to), ListEnd::Left);
+    let walk = elements.range_cursor(CollectionPart::Stream, from, Some(to), ListEnd::Left);
+    let mut walk = walk.with_size_hint(most);
     let mut found = Vec::new();
     while found.len() < most
         && let Some(element) = walk.next(&mut elements)?
