@@ -122,7 +122,7 @@ goals() {
 
 # Fails if a common command takes more instructions than its limit in bench/suite/costs/instructions.py.
 instruction_counts() {
-    need_programs python3 strace valgrind
+    need_programs python3 strace valgrind gcc
     need_bullmq
     need_sidekiq
     cargo build --profile dist --locked

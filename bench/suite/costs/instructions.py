@@ -8,7 +8,7 @@ import os
 import re
 import shutil
 import subprocess
-import sys
+from pathlib import Path
 
 from ..connection import fail
 from ..servers import OURS, REDIS, Server, with_log
@@ -32,11 +32,13 @@ ROWS = [
 ]
 # Valgrind passes PR_GET_AUXV on to the kernel, whose answer is wrong for the program. Without it, the program reads /proc.
 WITHOUT_PRCTL = "strace -D -o /dev/null -e trace=prctl -e inject=prctl:error=EINVAL".split()
+SLOW_CLOCK = Path(__file__).with_name("slow_clock.c")
 # The profile of the thread that serves requests mentions one of these functions.
 SERVING = re.compile("worker::Worker::|processCommand")
 SCRIPTING = re.compile("luaV_execute")
+EXPECTING_DISK_READS = re.compile("has_uncached_keys|record_cache_misses_for_key")
 # The queue retains this many completed jobs, so after the warm-up each job also removes an old one.
-JOBS, JOB_LIMIT = 1000, 900
+JOBS, JOB_LIMIT = 1000, 700
 
 
 def control(server, option):
@@ -48,7 +50,9 @@ def profiled(workspace, setup):
     """Yields a fresh server under Valgrind, which is not counting yet, and the directory of its profiles."""
     profiles = workspace.fresh_directory()
     valgrind = ["valgrind", "--tool=callgrind", "--separate-threads=yes", "--instr-atstart=no"]
-    launcher = [*WITHOUT_PRCTL, *valgrind, f"--callgrind-out-file={profiles}/out"]
+    library = profiles / "slow_clock.so"
+    subprocess.run(["gcc", "-O2", "-shared", "-fPIC", "-o", library, SLOW_CLOCK], check=True)
+    launcher = [*WITHOUT_PRCTL, f"-ELD_PRELOAD={library}", *valgrind, f"--callgrind-out-file={profiles}/out"]
     with Server(workspace, setup, launcher=launcher) as server:
         yield server, profiles
         control(server, "--dump")
@@ -62,6 +66,8 @@ def totals(profiles, functions, name):
         fail(f"no thread ran {functions.pattern}; the program needs its symbols")
     if kept := os.environ.get("PROFILES"):
         shutil.copy(max(found, key=found.get), f"{kept}/{name}.out")
+    if any(EXPECTING_DISK_READS.search(texts[path]) for path in found):
+        fail("the server checked whether its records were in memory, which inflates the count")
     return found.values()
 
 
@@ -77,15 +83,14 @@ def count(workspace, setup, kind, size, row):
 
 
 def count_job(workspace, setup):
-    """Returns the thousands of instructions to enqueue and complete a BullMQ job, in all threads that run scripts."""
+    """Returns the thousands of instructions to enqueue and complete a BullMQ job."""
     with profiled(workspace, setup) as (server, profiles):
         jobs.work_off(workspace, server.port, jobs.QUEUES["BullMQ"], JOBS)
         control(server, "--instr=on")
         jobs.work_off(workspace, server.port, jobs.QUEUES["BullMQ"], JOBS)
     threads = totals(profiles, SCRIPTING, f"{setup.program}-BullMQ")
-    # Valgrind can slow a script down so much that the server restarts it on another thread.
     if (moved := 1 - max(threads) / sum(threads)) > 0.02:
-        print(f"warning: {moved:.0%} of the instructions ran on other threads, so restarts inflate the count", file=sys.stderr)
+        fail(f"{moved:.0%} of the instructions ran on other threads; check that {SLOW_CLOCK.name} still prevents restarts")
     return sum(threads) / JOBS / 1000
 
 
