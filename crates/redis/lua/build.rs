@@ -13,9 +13,22 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::{env, fs};
 
+const PLAIN_HASH_LOOP: &str = "for (l1=l; l1>=step; l1-=step)  /* compute hash */
+    h = h ^ ((h<<5)+(h>>2)+cast(unsigned char, str[l1-1]));";
+
 /// The text to replace in each file, which must occur exactly once, and its replacement.
 const EDITS: [(&str, &[(&str, &str)]); 2] = [
-    ("lstring.c", &[("for (o = G(L)", "h = string_hash(str, l, h);\n  for (o = G(L)")]),
+    (
+        "lstring.c",
+        &[
+            // Look the string up by its keyed hash. Only a new string also needs the plain one.
+            (PLAIN_HASH_LOOP, "h = string_hash(str, l);"),
+            ("ts->tsv.len == l &&", "keyed_part(ts->tsv.hash) == h && ts->tsv.len == l &&"),
+            ("newlstr(L, str, l, h)", "newlstr(L, str, l, with_plain_hash(h, str, l))"),
+            // The position in the string table must depend only on the keyed bits.
+            ("tb->size <= MAX_INT/2", "tb->size < 1 << KEYED_BITS"),
+        ],
+    ),
     (
         "ltable.c",
         &[

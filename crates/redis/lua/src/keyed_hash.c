@@ -40,6 +40,22 @@ static inline void absorb(uint64_t v[4], uint64_t word) {
   v[0] ^= word;
 }
 
+/* Reads fewer than eight bytes into the low bits of a word, with at most three loads. */
+static inline uint64_t read_tail(const unsigned char *bytes, size_t length) {
+  uint64_t tail = length & 1 ? bytes[length - 1] : 0;
+  if (length & 2) {
+    uint16_t part;
+    memcpy(&part, bytes + (length & 4), 2);
+    tail = tail << 16 | part;
+  }
+  if (length & 4) {
+    uint32_t part;
+    memcpy(&part, bytes, 4);
+    tail = tail << 32 | part;
+  }
+  return tail;
+}
+
 /* Words are read in native byte order, because the result never leaves the process. */
 uint64_t aryavarth_lua_hash(const void *bytes, size_t length) {
   uint64_t v[4] = {key[0] ^ 0x736f6d6570736575, key[1] ^ 0x646f72616e646f6d,
@@ -51,8 +67,7 @@ uint64_t aryavarth_lua_hash(const void *bytes, size_t length) {
     memcpy(&word, next, 8);
     absorb(v, word);
   }
-  while (length-- > 0) last |= (uint64_t)next[length] << 8 * length;
-  absorb(v, last);
+  absorb(v, last | read_tail(next, length));
   v[2] ^= 0xff;
   mix(v);
   mix(v);

@@ -17,9 +17,22 @@
 
 uint64_t aryavarth_lua_hash(const void *bytes, size_t length);
 
+static inline uint32_t keyed_part(uint32_t hash) {
+  return hash & ((1u << KEYED_BITS) - 1);
+}
+
+static inline uint32_t string_hash(const char *text, size_t length) {
+  return keyed_part((uint32_t)aryavarth_lua_hash(text, length));
+}
+
 /* Packs the bits of the plain hash that small tables need above those of the keyed hash. */
-static inline uint32_t string_hash(const char *text, size_t length, uint32_t plain) {
-  return plain << KEYED_BITS | (uint32_t)aryavarth_lua_hash(text, length) >> SMALL_BITS;
+static inline uint32_t with_plain_hash(uint32_t keyed, const char *text, size_t length) {
+  uint32_t plain = (uint32_t)length;
+  size_t stride = length / 32 + 1;
+  for (size_t end = length; end >= stride; end -= stride) {
+    plain ^= (plain << 5) + (plain >> 2) + (unsigned char)text[end - 1];
+  }
+  return plain << KEYED_BITS | keyed;
 }
 
 static inline uint32_t pointer_hash(const void *pointer) {
