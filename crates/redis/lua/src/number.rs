@@ -40,17 +40,16 @@ pub(crate) fn format_significant_digits(number: f64, precision: usize) -> String
     if !number.is_finite() {
         return format_as_argument(number);
     }
-    // Zero is excluded from the integer fast path, because negative zero must keep its sign.
-    let is_short = |whole: &i64| *whole != 0 && (whole.abs().ilog10() as usize) < precision;
+    if number == 0.0 {
+        return if number.is_sign_negative() { "-0" } else { "0" }.to_owned();
+    }
+    let is_short = |whole: &i64| (whole.abs().ilog10() as usize) < precision;
     if let Some(whole) = as_whole_number(number).filter(is_short) {
         return whole.to_string();
     }
     let sign = if number.is_sign_negative() { "-" } else { "" };
     let (digits, exponent) = digits(&format!("{:.*e}", precision - 1, number.abs()));
-    let digits = match digits.trim_end_matches('0') {
-        "" => "0",
-        digits => digits,
-    };
+    let digits = digits.trim_end_matches('0');
     if (-4..precision as i32).contains(&exponent) {
         return format!("{sign}{}", fixed(digits, exponent));
     }
