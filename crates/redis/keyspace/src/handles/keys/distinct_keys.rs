@@ -7,6 +7,9 @@
 
 use std::collections::HashMap;
 
+/// Number of distinct keys that are searched linearly. Only further keys are hashed.
+const FEW: usize = 8;
+
 pub struct DistinctKeys<'k> {
     /// The distinct keys, in order of first occurrence.
     pub keys: Vec<&'k [u8]>,
@@ -16,11 +19,15 @@ pub struct DistinctKeys<'k> {
 
 impl<'k> DistinctKeys<'k> {
     pub fn from_keys(all_keys: impl Iterator<Item = &'k [u8]>) -> DistinctKeys<'k> {
-        let mut keys = Vec::new();
+        let mut keys: Vec<&[u8]> = Vec::new();
         let mut places = Vec::new();
         let mut known = HashMap::new();
         for key in all_keys {
-            let place = *known.entry(key).or_insert(keys.len());
+            let place = match keys.iter().take(FEW).position(|earlier| *earlier == key) {
+                Some(place) => place,
+                None if keys.len() < FEW => keys.len(),
+                None => *known.entry(key).or_insert(keys.len()),
+            };
             if place == keys.len() {
                 keys.push(key);
             }
@@ -39,5 +46,13 @@ mod tests {
         let distinct = DistinctKeys::from_keys([&b"a"[..], b"b", b"a", b"a", b"c"].into_iter());
         assert_eq!(distinct.keys, [b"a", b"b", b"c"]);
         assert_eq!(distinct.places, [0, 1, 0, 0, 2]);
+    }
+
+    #[test]
+    fn repetitions_are_found_among_many_keys() {
+        let names: Vec<u8> = (0..=u8::MAX).take(2 * FEW).collect();
+        let distinct = DistinctKeys::from_keys(names.chunks(1).chain(names.chunks(1)));
+        assert_eq!(distinct.keys.concat(), names);
+        assert!(distinct.places.into_iter().eq((0..2 * FEW).chain(0..2 * FEW)));
     }
 }
