@@ -49,6 +49,7 @@ def texts(server, client, plan):
     client.send_all(write(n, 0) for n in range(plan.documents))
     expect_count(client, "*", plan.documents)
     yield from beside_writer("texts", server, client, queries, write, plan.documents)
+    yield from beside_writer("texts", server, client, queries, write, plan.documents, in_transactions=True)
 
     client.ask("FT.ALTER", INDEX, "SCHEMA", "ADD", "added", "NUMERIC")
     yield from figures("alter", "during `FT.ALTER`", time_searches(client, queries, is_altering))
@@ -73,16 +74,22 @@ def vectors(server, client, plan):
     yield from beside_writer("vectors", server, client, queries, write, count)
 
 
-def beside_writer(name, server, client, queries, write, count):
+def beside_writer(name, server, client, queries, write, count, in_transactions=False):
     def keep_writing():
         with Connection(server.port, TIMEOUT) as connection:
             while time.monotonic() < end:
-                connection.socket.sendall(b"".join(itertools.islice(requests, PIPELINE)))
+                batch = b"".join(itertools.islice(requests, PIPELINE))
+                connection.socket.sendall(request("MULTI") + batch + request("EXEC") if in_transactions else batch)
+                if in_transactions:
+                    connection.acknowledged(1 + PIPELINE)
+                    if (header := connection.file.readline()) != b"*%d\r\n" % PIPELINE:
+                        fail(f"a transaction was refused: {header[:200]!r}")
                 connection.acknowledged(PIPELINE)
                 written.value += PIPELINE
 
     # Two versions alternate, so that every write changes its document.
-    requests = itertools.cycle([request(*write(n, version)) for version in (1, 2) for n in range(min(count, MAX_REWRITTEN))])
+    versions = (3, 4) if in_transactions else (1, 2)
+    requests = itertools.cycle([request(*write(n, version)) for version in versions for n in range(min(count, MAX_REWRITTEN))])
     # A thread would add its waits for Python's interpreter lock to the latencies.
     processes = multiprocessing.get_context("fork")
     written, writer = processes.RawValue("q", 0), processes.Process(target=keep_writing, daemon=True)
@@ -95,6 +102,9 @@ def beside_writer(name, server, client, queries, write, count):
         fail(f"the writer of {name} has failed")
     expect_count(client, "*", count)
     situation = f"while {name} are overwritten in an index of {count:,}"
+    if in_transactions:
+        name += "-multi"
+        situation += f", in transactions of {PIPELINE}"
     yield from figures(name, situation, latencies)
     yield Figure(f"{name}-writes", f"writes {situation}"), written.value / seconds
 

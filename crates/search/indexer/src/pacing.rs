@@ -6,6 +6,9 @@
 //! is the generic cell rate algorithm. For example, at a charge of 0.1 ms, a pipeline proceeds in
 //! groups of at most about twenty writes.
 //!
+//! Admission cannot know how many keys a transaction or script will change. The keys that actually
+//! become pending are therefore charged to a second account, and writers wait for both accounts.
+//!
 //! An index that nobody searches is not paced, so that bulk loads keep their large batches. All
 //! timestamps come from the monotonic clock.
 
@@ -17,6 +20,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 /// The amount of indexing work that writers may cause at once.
 pub(crate) const BURST: Duration = Duration::from_millis(2);
+/// Maximum time by which charges may run ahead of the clock, so that one huge write cannot delay
+/// other writers for long.
+const MAX_DEBT: Duration = Duration::from_secs(1);
 /// How long an index counts as being searched after a search.
 const SEARCH_SPAN: Duration = Duration::from_secs(10);
 /// How long pacing continues after the index last had a backlog.
@@ -64,6 +70,8 @@ pub(crate) struct WritePacer {
     last_progress: AtomicDuration,
     /// The time at which the admitted writes are expected to have been indexed.
     charged_until: AtomicDuration,
+    /// The time at which the keys that have actually changed are expected to have been indexed.
+    changes_charged_until: AtomicDuration,
     /// A moving average of the time taken to link or unlink one vector.
     vector_time: AtomicDuration,
     graph_charge: AtomicDuration,
@@ -126,7 +134,7 @@ impl WritePacer {
             return throttled_until;
         }
         let is_working = now < self.last_progress.get() + STALL_TIME;
-        let charged_until = self.charged_until.get();
+        let charged_until = self.charged_until.get().max(self.changes_charged_until.get());
         let must_wait = charged_until > now + BURST || is_working && self.lag(pending()) > BURST;
         must_wait.then(|| {
             // Without jitter, waiting writers would always retry in the same order, and the first
@@ -136,11 +144,21 @@ impl WritePacer {
         })
     }
 
-    /// Charges the write of one key. A margin of one half leaves time for searches and flushes.
+    /// Charges one key of a write that is being admitted.
     pub fn charge(&self, now: Duration) {
+        self.charge_account(&self.charged_until, now);
+    }
+
+    /// Charges one key that has become pending.
+    pub fn charge_change(&self, now: Duration) {
+        self.charge_account(&self.changes_charged_until, now);
+    }
+
+    /// Charges the time for one key. A margin of one half leaves time for searches and flushes.
+    fn charge_account(&self, account: &AtomicDuration, now: Duration) {
         if self.is_active(now) {
             let time = (self.key_time() + self.graph_charge.get()) * 3 / 2;
-            self.charged_until.set(self.charged_until.get().max(now) + time);
+            account.set((account.get().max(now) + time).min(now + MAX_DEBT));
         }
     }
 }
@@ -189,6 +207,17 @@ mod tests {
         assert_eq!(admitted(&pacer, 2 * NOW), 1);
         pacer.record_graph_step(0, BURST, false);
         assert_eq!(admitted(&pacer, 3 * NOW), 14);
+    }
+
+    #[test]
+    fn a_change_is_not_charged_twice_and_the_debt_is_bounded() {
+        let pacer = WritePacer::default();
+        activate(&pacer, NOW);
+        (0..10).for_each(|_| pacer.charge_change(NOW));
+        assert_eq!(admitted(&pacer, NOW), 14);
+        (0..10_000).for_each(|_| pacer.charge_change(NOW));
+        assert!(pacer.retry_time(|| 0, NOW + MAX_DEBT / 2).is_some());
+        assert_eq!(pacer.retry_time(|| 0, NOW + MAX_DEBT), None);
     }
 
     #[test]

@@ -4,6 +4,7 @@
 //! and consumes a part of the key at each node, so its cost is linear in the length of the key.
 
 use aryavarth::KeyspaceNumber;
+use aryavarth_base::clock;
 use aryavarth_topology::reserved::is_reserved;
 
 use super::IndexInbox;
@@ -137,9 +138,14 @@ impl PrefixRoutes {
     }
 
     pub fn route_change(&self, (keyspace, key): (KeyspaceNumber, &[u8])) {
-        for mut pending in self.inboxes_for_key(key).map(IndexInbox::lock) {
+        for inbox in self.inboxes_for_key(key) {
+            let mut pending = inbox.lock();
+            let before = pending.len();
             if pending.keyspace == keyspace {
                 pending.add(key.into());
+            }
+            if pending.len() > before {
+                inbox.pacer().charge_change(clock::monotonic_now());
             }
         }
     }

@@ -1,8 +1,10 @@
 //! Tests how changed keys are routed to indexes.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use aryavarth::{KeyspaceNumber, Watcher};
+use aryavarth_base::clock;
 use aryavarth_query::Schema;
 use aryavarth_resp::OwnedRequest;
 
@@ -64,4 +66,19 @@ fn a_writer_does_not_visit_many_indexes_even_if_the_queue_is_full() {
     router.routes.read().invalidate_prefix(*keyspace, prefix);
     assert!(covering.iter().all(|it| it.lock().has_gap));
     assert!(!unrelated.lock().has_gap);
+}
+
+#[test]
+fn every_key_of_a_large_write_is_charged() {
+    let router = ChangeRouter::default();
+    let inbox = subscribe(&router, &["a"]);
+    let pacer = inbox.pacer();
+    let now = clock::monotonic_now();
+    pacer.record_key_time(Duration::from_millis(1));
+    pacer.record_search(now);
+    pacer.record_progress(true, now);
+    let keys: Vec<String> = (0..1000).map(|it| format!("a{it}")).collect();
+    router.changing(&mut keys.iter().map(|key| (KeyspaceNumber::DEFAULT, key.as_bytes())));
+    assert!(router.admit_write(&[b"a".as_slice()], now) > Some(now + pacer.lag(keys.len())));
+    assert_eq!(router.admit_write(&[b"b".as_slice()], now), None);
 }

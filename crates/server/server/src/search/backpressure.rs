@@ -12,7 +12,8 @@ use aryavarth_topology::Database;
 
 /// Maximum time by which backpressure delays a request, to stay within client timeouts.
 const LONGEST_DELAY: Duration = Duration::from_secs(1);
-/// Maximum number of a request's keys that are checked against the index prefixes.
+/// Maximum number of a request's keys that are checked against the index prefixes. The
+/// indexer charges further keys when they are written.
 const COMPARED_KEYS: usize = 16;
 
 /// Returns the time until which a write should be delayed, if at all. `read_at` is when it arrived,
