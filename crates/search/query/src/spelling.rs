@@ -34,6 +34,9 @@ pub struct SpellCheck {
     pub dialect: u32,
     /// All text fields of the schema, in ascending order.
     pub text_fields: Arc<[FieldNumber]>,
+    /// How many of the schema's fields, counted from the first, an index must contain to answer
+    /// this request. Words without a field name are looked up in whichever text fields it has.
+    pub needed_field_count: usize,
     /// The dictionaries that supply additional corrections.
     pub included: Vec<Arc<Dictionary>>,
     /// The dictionaries whose terms count as correctly spelled.
@@ -78,11 +81,13 @@ impl SpellCheck {
     ///
     /// # Errors
     /// Fails if an argument is malformed, a dictionary does not exist, or the budget is exhausted.
+    /// Also fails if `check_access` rejects the name of a dictionary, whether or not it exists.
     pub fn parse(
         schema: &Schema,
         args: Args<'_>,
         default_dialect: u32,
         dictionaries: &BTreeMap<Vec<u8>, Arc<Dictionary>>,
+        check_access: &dyn Fn(&[u8]) -> Result<()>,
         budget: &dyn SearchBudget,
     ) -> Result<SpellCheck> {
         let mut words = ArgumentReader(args);
@@ -91,6 +96,7 @@ impl SpellCheck {
         let mut dialect = None;
         let mut included = Vec::new();
         let mut excluded = Vec::new();
+        let mut checked_names = BTreeSet::new();
         while let Some(option) = words.next_keyword() {
             budget.spend(1)?;
             match option.as_str() {
@@ -109,6 +115,9 @@ impl SpellCheck {
                         "EXCLUDE" => &mut excluded,
                         _ => return Err(invalid_request(BAD_TERMS)),
                     };
+                    if checked_names.insert(name) {
+                        check_access(name)?;
+                    }
                     let Some(dictionary) = dictionaries.get(name) else {
                         let name = sanitize_for_error(name);
                         return Err(invalid_request(format!("Dict does not exist: {name}")));
@@ -126,6 +135,7 @@ impl SpellCheck {
             text_fields: (0..schema.fields.len())
                 .filter(|it| schema.fields[*it].is_text())
                 .collect(),
+            needed_field_count: 0,
             included,
             excluded,
         };
@@ -136,7 +146,9 @@ impl SpellCheck {
             keeps_stop_words: true,
             ..QueryOptions::default()
         };
-        check.collect_words(&Query::parse(text, schema, &options, budget)?.filter, schema)?;
+        let query = Query::parse(text, schema, &options, budget)?;
+        check.needed_field_count = query.last_named_field.map_or(0, |last| last + 1);
+        check.collect_words(&query.filter, schema)?;
         Ok(check)
     }
 
@@ -165,9 +177,9 @@ impl SpellCheck {
         Ok(())
     }
 
-    /// Returns how many of the schema's fields, counted from the first, an index must contain to
-    /// answer this request.
-    pub fn needed_field_count(&self) -> usize {
+    /// Returns how many of the schema's fields, counted from the first, this request searches in an
+    /// index that has them all.
+    pub fn searched_field_count(&self) -> usize {
         self.text_fields.last().map_or(0, |last| last + 1)
     }
 
@@ -352,6 +364,7 @@ mod tests {
             distance: 1,
             dialect: 1,
             text_fields: Arc::default(),
+            needed_field_count: 0,
             included: Vec::new(),
             excluded: vec![Arc::new(dictionary)],
         };

@@ -100,7 +100,9 @@ impl Index {
         host: &dyn SearchHost,
     ) -> Result<SpellingCounts> {
         let among = self.filter_by_slots(self.indexed_documents().clone(), part)?;
-        let fields = &check.text_fields;
+        // The index from before an `FT.ALTER` lacks the added fields.
+        let present = check.text_fields.partition_point(|it| *it < self.schema().fields.len());
+        let fields = &check.text_fields[..present];
         let mut candidates = Vec::new();
         for word in &check.words {
             let exact = Pattern::Exact(word.text.clone());

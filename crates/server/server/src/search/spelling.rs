@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use aryavarth_base::containment::contain_panic;
 use aryavarth_indexer::{RunningSearch, command_error};
-use aryavarth_keyspace::error::CommandError;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_query::spelling::{Misspelling, SpellCheck};
-use aryavarth_query::{Dictionary, SlotCoverage};
+use aryavarth_query::{Dictionary, SearchError, SlotCoverage};
 use aryavarth_resp::{Args, OwnedRequest};
 
 use super::request::{MALFORMED, SearchRequest, query_all_shards, search_defaults};
@@ -20,14 +20,20 @@ impl SearchRequest {
         words: Args<'_>,
         server: &Server,
         dictionaries: &BTreeMap<Vec<u8>, Arc<Dictionary>>,
+        check_access: impl Fn(&[u8]) -> CommandResult,
         running: &RunningSearch<'_>,
     ) -> Result<SpellCheck, CommandError> {
         let schema = &self.definition.schema;
         let dialect = search_defaults(server).dialect;
         let host = &running.post_processing_host();
-        let parse = || SpellCheck::parse(schema, words.starting_at(2), dialect, dictionaries, host);
+        let permit =
+            |name: &[u8]| check_access(name).map_err(|it| SearchError::Host(it.to_string()));
+        let parse = || {
+            SpellCheck::parse(schema, words.starting_at(2), dialect, dictionaries, &permit, host)
+        };
         let check = contain_panic("query", parse)?.map_err(command_error)?;
-        running.declare_query(check.needed_field_count());
+        running.declare_query(check.needed_field_count);
+        running.prefer_fields(check.searched_field_count());
         Ok(check)
     }
 

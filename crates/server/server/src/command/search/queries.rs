@@ -340,8 +340,13 @@ fn part(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
                         .chain(progress)
                         .for_each(|it| reply.integer(it as i64));
                 } else if operation == IndexOperation::SpellCheck {
-                    let check =
-                        search.parse_spell_check(words, server, &BTreeMap::new(), &running)?;
+                    let check = search.parse_spell_check(
+                        words,
+                        server,
+                        &BTreeMap::new(),
+                        |_| Ok(()),
+                        &running,
+                    )?;
                     let counts = running.with_index(indexer, definition, |index, host| {
                         index.count_spellings(&check, part, host)
                     })?;

@@ -1,7 +1,5 @@
 //! Commands for synonyms, spell checks and their dictionaries.
 
-use std::collections::BTreeSet;
-
 use aryavarth_indexer::{IndexDefinition, command_error};
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_query::check_word_list_size;
@@ -122,11 +120,9 @@ fn spell_check(
     offload_search(cx, operation, (definition, args), reply, move |search, server, reply| {
         let running = search.begin(server)?;
         let words = search.words.args();
-        let check = search.parse_spell_check(words, server, &catalog.dictionaries, &running)?;
-        let used = check.included.iter().chain(&check.excluded);
-        for name in BTreeSet::from_iter(used.map(|it| &it.entry().name)) {
-            permissions.check_dictionary_read(name)?;
-        }
+        let permit = |name: &[u8]| permissions.check_dictionary_read(name);
+        let check =
+            search.parse_spell_check(words, server, &catalog.dictionaries, permit, &running)?;
         write_misspellings(&search.find_misspellings(server, &check, &running)?, reply);
         Ok(())
     })
