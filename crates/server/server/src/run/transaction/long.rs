@@ -15,6 +15,7 @@
 
 use std::sync::{Arc, Weak};
 
+use aryavarth_acl::spec::CommandSpec;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_connections::session::detached::DetachedSession;
 use aryavarth_connections::session::loan::SharedSessionHandle;
@@ -85,6 +86,11 @@ fn reads_one_snapshot(transaction: &Transaction) -> bool {
     })
 }
 
+/// Returns whether a command changes the catalog. A search command with a key writes only that key.
+fn is_catalog_edit(spec: &CommandSpec) -> bool {
+    spec.uses_search_indexes() && spec.flags.contains(Flags::WRITE) && spec.key_specs.is_empty()
+}
+
 /// Starts a transaction on another thread while the connection waits.
 pub(super) fn offload_transaction(
     cx: &mut ServerContext<'_, '_>,
@@ -112,10 +118,7 @@ impl OffloadedRequest for LongTransaction {
         let uses_any_key = self.transaction.commands().any(|(spec, _)| {
             spec.is_script() || spec.may_use_undeclared_keys() || spec.is_about_all_keys
         });
-        let edits_catalog = self
-            .transaction
-            .commands()
-            .any(|(spec, _)| spec.uses_search_indexes() && spec.flags.contains(Flags::WRITE));
+        let edits_catalog = self.transaction.commands().any(|(spec, _)| is_catalog_edit(spec));
         let scope = if uses_any_key { LockScope::Shard } else { LockScope::Keys };
         // A sharded cluster has no shard to take a snapshot of unless the transaction names a key.
         let needs_no_lock = self.watched.0.is_empty()
@@ -170,5 +173,21 @@ impl OffloadedRequest for LongTransaction {
         let result = work(session);
         super::end_savepoint(&server.notifier, session, &result);
         result
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::is_catalog_edit;
+    use crate::command::registry::find;
+
+    #[test]
+    fn writing_a_document_is_not_a_catalog_edit() {
+        for name in ["ft.add", "ft.del", "ft.sugadd", "ft.search"] {
+            assert!(!is_catalog_edit(find(name.as_bytes()).unwrap()), "{name}");
+        }
+        for name in ["ft.create", "ft.dropindex", "ft.aliasadd", "ft.synupdate", "ft.dictadd"] {
+            assert!(is_catalog_edit(find(name.as_bytes()).unwrap()), "{name}");
+        }
     }
 }
