@@ -432,6 +432,29 @@ fn a_request_needs_every_field_that_it_reads_from_the_index() {
 }
 
 #[test]
+fn a_spell_check_needs_only_the_fields_that_it_names() {
+    let mut keys = Keys::default();
+    let content = KeyContent::Hash(vec![(b"t".to_vec(), b"cat".to_vec())]);
+    keys.0.insert(b"key".to_vec(), content.clone());
+    let words = |text: &str| OwnedRequest::from_arguments(text.split(' ').map(str::as_bytes));
+    let old = Schema::parse(words("SCHEMA t TEXT").args()).unwrap();
+    let new = schema(DocumentType::Hash);
+    let parse = |query: &str| {
+        let query = words(query);
+        spelling::SpellCheck::parse(&new, query.args(), 2, &BTreeMap::new(), &|_| Ok(()), &keys)
+            .unwrap()
+    };
+    assert_eq!(["cot", "@t:cot", "@u:cot"].map(|it| parse(it).needed_field_count), [0, 1, 2]);
+
+    let mut index = Index::new(Arc::new(old), &SavedGraphs::new());
+    index.finish_loading();
+    let stored = StoredDocument { content: Some(content), order: 1, deadline: None, slot: 0 };
+    _ = index.update_document(b"key", Some(stored), &keys).unwrap();
+    let counts = index.count_spellings(&parse("cot"), SlotCoverage::Whole, &keys).unwrap();
+    assert!(counts.candidates[0].contains_key(b"cat".as_slice()));
+}
+
+#[test]
 fn a_definition_extends_another_only_by_adding_fields() {
     let define = |text: &str| {
         let words = OwnedRequest::from_arguments(text.split(' ').map(str::as_bytes));

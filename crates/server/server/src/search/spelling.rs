@@ -27,7 +27,7 @@ impl SearchRequest {
         let dialect = search_defaults(server).dialect;
         let host = &running.post_processing_host();
         let permit =
-            |name: &[u8]| check_access(name).map_err(|it| SearchError::Host(it.to_string()));
+            |name: &[u8]| check_access(name).map_err(|it| SearchError::Invalid(it.to_string()));
         let parse = || {
             SpellCheck::parse(schema, words.starting_at(2), dialect, dictionaries, &permit, host)
         };
