@@ -45,6 +45,13 @@ fn project(paths: &[&Path], depth: usize) -> JsonProjection {
 
 /// Returns `None` unless the next step of every path selects members by name.
 fn project_members(paths: &[&Path], depth: usize) -> Option<JsonProjection> {
+    // A single path needs no sorting or grouping.
+    if let [path] = paths
+        && let CandidateChildren::Name(name) = path.candidate_children(depth, 0)?
+    {
+        let member = (to_quoted_json_string(name), project(paths, depth + 1));
+        return Some(JsonProjection::Members(vec![member]));
+    }
     let mut named: Vec<(Vec<u8>, Option<&Path>)> = Vec::new();
     for &path in paths {
         match path.candidate_children(depth, 0)? {

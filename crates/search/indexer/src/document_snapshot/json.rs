@@ -19,6 +19,8 @@ const FREE_LOOKUPS: usize = 256;
 /// One more lookup is allowed for this many bytes of the document. Many paths can visit the same
 /// nodes repeatedly, so a read that exceeds the allowance scans the whole document once instead.
 const BYTES_PER_LOOKUP: usize = 64;
+/// Initial capacity for the selected parts of a tree, which is enough for a few short fields.
+const PREALLOCATED_BYTES: usize = 128;
 
 /// The reason why a partial read of a tree was abandoned.
 enum TreeReadError {
@@ -143,7 +145,7 @@ fn project_tree(
     projection: &JsonProjection,
 ) -> TreeResult<Vec<u8>> {
     let root = ChildValue::Long(tree.read_container(NodeNumber::FIRST)?);
-    let mut text = Vec::new();
+    let mut text = Vec::with_capacity(PREALLOCATED_BYTES);
     tree.write_projection(&root, projection, &mut text)?;
     Ok(text)
 }
