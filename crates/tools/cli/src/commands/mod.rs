@@ -98,9 +98,20 @@ impl Context {
             .lock_timeout(self.lock_timeout)
     }
 
-    /// Opens the store in `directory` for reading. Falls back to read-only mode if the user lacks
-    /// write permission or the file system is read-only.
+    /// Opens the store in `directory` read-only, so that its format is not upgraded. KVS1 logs are
+    /// the exception, because they cannot be read until they have been converted.
     pub fn open_directory_for_read(&self, directory: &Path) -> aryavarth::Result<KvStore> {
+        match KvStore::open_with(directory, self.read_options().access(StoreAccess::ReadOnly)) {
+            Err(aryavarth::Error::NotConverted { .. }) => {
+                self.open_writable_if_permitted(directory)
+            }
+            opened => opened,
+        }
+    }
+
+    /// Opens the store in `directory`. Falls back to read-only mode if the user lacks write
+    /// permission or the file system is read-only.
+    pub fn open_writable_if_permitted(&self, directory: &Path) -> aryavarth::Result<KvStore> {
         match KvStore::open_with(directory, self.read_options()) {
             Err(error) if error.is_access_denied() => {
                 KvStore::open_with(directory, self.read_options().access(StoreAccess::ReadOnly))

@@ -129,3 +129,20 @@ fn reading_needs_no_permission_to_write() {
     let copy = crate::aryavarth().arg("--dir").arg(backups.join("one")).args(["get", "k"]).assert();
     copy.success().stdout("v\n");
 }
+
+#[test]
+fn reading_does_not_upgrade_an_old_store() {
+    let place = TestDir::new();
+    let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../engine/tests/fixtures");
+    let segments = place.path("store/segments");
+    fs::create_dir_all(&segments).unwrap();
+    for file in fixtures.join("versions/10/segments").read_dir().unwrap().map(Result::unwrap) {
+        fs::copy(file.path(), segments.join(file.file_name())).unwrap();
+    }
+    let before = files(&place);
+    let export = ["export", "-", "--allow-loss"];
+    for arguments in [&["get", "film"][..], &["list"], &["count"], &["stats"], &export] {
+        place.run(arguments).success();
+        assert!(files(&place) == before, "{arguments:?} changed a file of the store");
+    }
+}

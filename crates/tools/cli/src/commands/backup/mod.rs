@@ -120,7 +120,8 @@ fn copy_store(store: &StoreDump, backup: &OneOffBackup) -> Result<Size> {
 fn link(to: &Path, context: &Context, output: &mut Output) -> Result<()> {
     reject_url(to)?;
     reject_mistyped_url(to)?;
-    let store = context.open_directory_for_read(context.directory()?)?;
+    // Segments must be sealed before they are linked, which requires write access.
+    let store = context.open_writable_if_permitted(context.directory()?)?;
     let report = copy_with_signal_cleanup(to, || store.backup(to))?.map_err(|error| {
         // A lock error here concerns the destination, so override the default hint, which refers to
         // the source store.
