@@ -435,7 +435,10 @@ impl Copy<'_, '_> {
         if count == 0 || ServerKind::from_info(&link.info("default")?) != ServerKind::Redis {
             return Ok(());
         }
-        let text = format!("{} (`migrate` takes indexes over)", pluralize(count, "search index"));
+        let text = format!(
+            "{} (`migrate` takes indexes over, and any spelling dictionaries)",
+            pluralize(count, "search index")
+        );
         // Report the indexes only once, because every master of a cluster has the same ones.
         if !self.skipped.other_data.contains(&text) {
             self.skipped.other_data.push(text);
