@@ -96,7 +96,7 @@ impl SpellCheck {
         let mut dialect = None;
         let mut included = Vec::new();
         let mut excluded = Vec::new();
-        let mut checked_names = BTreeSet::new();
+        let mut seen = BTreeSet::new();
         while let Some(option) = words.next_keyword() {
             budget.spend(1)?;
             match option.as_str() {
@@ -115,9 +115,10 @@ impl SpellCheck {
                         "EXCLUDE" => &mut excluded,
                         _ => return Err(invalid_request(BAD_TERMS)),
                     };
-                    if checked_names.insert(name) {
-                        check_access(name)?;
+                    if !seen.insert((mode, name)) {
+                        continue;
                     }
+                    check_access(name)?;
                     let Some(dictionary) = dictionaries.get(name) else {
                         let name = sanitize_for_error(name);
                         return Err(invalid_request(format!("Dict does not exist: {name}")));
