@@ -46,6 +46,7 @@ struct Difference<'d, 'k, 't, N> {
     tree: &'d mut Tree<N>,
     description: &'d mut JsonChangeCommands<'k>,
     path: Vec<JsonPathSegment<'t>>,
+    splitter: scan::Splitter<'t>,
 }
 
 impl<N: JsonNodeSource + JsonNodeSink> Tree<N> {
@@ -58,7 +59,8 @@ impl<N: JsonNodeSource + JsonNodeSink> Tree<N> {
         texts: Texts<'t>,
         description: &mut JsonChangeCommands<'_>,
     ) -> Result<(), N::Error> {
-        Difference { tree: self, description, path }.update(container, excerpt, texts)
+        let splitter = scan::Splitter::default();
+        Difference { tree: self, description, path, splitter }.update(container, excerpt, texts)
     }
 }
 
@@ -126,8 +128,8 @@ impl<'t, N: JsonNodeSource + JsonNodeSink> Difference<'_, '_, 't, N> {
         excerpt: &LoadedContainerPart,
         texts: Texts<'t>,
     ) -> Result<(), N::Error> {
-        let old = scan::split_children(texts.0)?;
-        let new = scan::split_children(texts.1)?;
+        let old = self.splitter.split(texts.0)?;
+        let new = self.splitter.split(texts.1)?;
         let (changes, count) = compare_items(&old, &new);
         // Replace an emptied array as a whole, because a `JSON.DEL` of the root's last child would
         // delete the key on a replica.
@@ -178,8 +180,8 @@ impl<'t, N: JsonNodeSource + JsonNodeSink> Difference<'_, '_, 't, N> {
         excerpt: &LoadedContainerPart,
         texts: Texts<'t>,
     ) -> Result<(), N::Error> {
-        let old = members(texts.0)?;
-        let new = members(texts.1)?;
+        let old = members(&mut self.splitter, texts.0)?;
+        let new = members(&mut self.splitter, texts.1)?;
         // One pass suffices, because existing members keep their order and new ones are appended.
         let mut added = &new[..];
         let mut changed = Vec::new();
@@ -268,8 +270,11 @@ fn are_many(changes: usize, text: &[u8]) -> bool {
 /// The name and the value of a member.
 type Member<'t> = (&'t [u8], &'t [u8]);
 
-fn members(text: &[u8]) -> Result<Vec<Member<'_>>, MalformedNode> {
-    scan::split_children(text)?.into_iter().map(scan::split_member_name).collect()
+fn members<'t>(
+    splitter: &mut scan::Splitter<'t>,
+    text: &'t [u8],
+) -> Result<Vec<Member<'t>>, MalformedNode> {
+    splitter.split(text)?.into_iter().map(scan::split_member_name).collect()
 }
 
 /// Diffs two arrays, returning the edits and the number of items affected. The diff is minimal if

@@ -163,3 +163,17 @@ fn an_index_with_many_colliding_names_gets_a_seed() {
         assert_eq!(check(tree.nodes, tree.totals), Ok(()));
     }
 }
+
+#[test]
+fn splitter_finds_the_same_children_at_every_level() {
+    let text = format!("{}[]{}", r#"[1,"]\"",{"a":[2]},"#.repeat(60), ",3]".repeat(60));
+    let mut splitter = scan::Splitter::default();
+    let mut level = text.as_bytes();
+    for _ in 0..60 {
+        let children = splitter.split(level).unwrap();
+        assert_eq!(children, scan::children(level).map(Result::unwrap).collect::<Vec<_>>());
+        level = children[3];
+    }
+    assert_eq!(splitter.split(level), Ok(Vec::new()));
+    assert_eq!(splitter.split(b"[[1]"), Err(MalformedNode));
+}
