@@ -23,6 +23,10 @@ const MOST_ORDERED_AT_ONCE: usize = 1000;
 /// Maximum number of consumers that are read in order to compute the totals of their group.
 const MAX_SUMMED_CONSUMERS: usize = 4;
 
+/// A consumer with at most this many pending entries is removed without counting the rest of its
+/// group. Counting visits each uncommitted change to the group, and a pipeline can make many.
+const MAX_REMOVED_WITHOUT_COUNTING: usize = 32;
+
 /// Returns the numbers of consumers and pending entries in `list` from its consumers' records,
 /// which takes fewer index searches than counting the elements in both key ranges. Returns
 /// `None` if there are too many consumers, or if one of them is the hidden consumer of `XNACK`.
@@ -441,11 +445,12 @@ impl StreamEditor {
         if own == 0 {
             return Ok(());
         }
-        let others = self.stored_in_list(cx, group)?.saturating_sub(own + 1);
         // Either remove this consumer's pending entries or move all the others to a new list,
         // whichever is cheaper. Moving an entry writes two elements, so it costs twice as much as
         // removing one.
-        if own <= 2 * others + 2 {
+        if own <= MAX_REMOVED_WITHOUT_COUNTING
+            || own <= 2 * self.stored_in_list(cx, group)?.saturating_sub(own + 1) + 2
+        {
             let range = PendingRange { consumer: Some(consumer), ..PendingRange::ALL };
             return self.load_pending_entries(cx, group, &range);
         }
