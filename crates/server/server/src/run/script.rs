@@ -36,6 +36,7 @@ use super::Resolver;
 use crate::run::ServerContext;
 use crate::scripting::functions::LoadedLibrary;
 use crate::scripting::running::{RunningScript, ScriptKind};
+use crate::scripting::slow_compilation::compile_for_later_calls;
 use crate::scripting::{is_too_large_for_worker, with_interpreter};
 use crate::server::Server;
 
@@ -194,7 +195,13 @@ impl Invocation<'_> {
         if self.mode == CommandMode::Single && cx.spec.may_write() {
             cx.data_context().batch_limits().make_room_for(args.total_bytes());
         }
-        cx.run_offloadable(|cx| self.interpret(cx, None, reply))
+        let result = cx.run_offloadable(|cx| self.interpret(cx, None, reply));
+        if matches!(result, Err(CommandError::Again(RestartReason::OtherThread)))
+            && let Program::Script(script) = program
+        {
+            compile_for_later_calls(&cx.server().config, script);
+        }
+        result
     }
 
     /// Runs the program after registering it for `SCRIPT KILL` and `FUNCTION STATS`.

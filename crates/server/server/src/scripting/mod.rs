@@ -7,6 +7,7 @@
 //! | `functions` | function libraries |
 //! | `budget` | the memory budget that libraries share with index definitions |
 //! | `loading_host` | the time limit and cancellation of compilation and loading |
+//! | `slow_compilation` | a worker's extra allowance for scripts that are slow to compile |
 //! | `interpreters` | the interpreters that have loaded the libraries |
 //! | `cache` | the scripts that clients can run by their hash |
 //! | `counted` | the total memory of all interpreters |
@@ -18,6 +19,7 @@ pub(crate) mod functions;
 mod interpreters;
 pub(crate) mod loading_host;
 pub(crate) mod running;
+pub(crate) mod slow_compilation;
 
 use std::cell::Cell;
 use std::sync::Arc;
