@@ -254,6 +254,50 @@ fn a_checkpoint_of_the_same_store_with_another_hash_seed_is_ignored() {
     assert_eq!(lines(&store), lines(&open_and_compare(one.path(), 10)));
 }
 
+/// Rewrites a checkpoint as if a blind write of the key `by` had displaced every entry of the
+/// default keyspace.
+fn displace_all_entries(checkpoint: &[u8], by: &[u8]) -> Vec<u8> {
+    let number = |bytes: &[u8]| u32::from_le_bytes(bytes[..4].try_into().unwrap());
+    let (body, trailer) = checkpoint.split_at(checkpoint.len() - 16);
+    let (indexes, segments) = body.split_at(number(trailer) as usize);
+    let (header, mut rest) = indexes.split_at(32);
+    let mut out = header.to_vec();
+    let mut displaced: Vec<u8> = Vec::new();
+    for table in 0..number(&header[12..]) {
+        let end = 4 + 8 * number(rest) as usize;
+        for entry in rest[4..end].chunks(8) {
+            displaced.extend(0_u16.to_le_bytes());
+            displaced.extend((by.len() as u32).to_le_bytes());
+            displaced.extend([entry, by].concat());
+        }
+        rest = &rest[end + 4..];
+        out.extend(0_u32.to_le_bytes());
+        out.extend(crc32c::crc32c_append(table, &[0; 4]).to_le_bytes());
+    }
+    out.extend_from_slice(rest);
+    let section_header = [65_537, displaced.len() as u64].map(u64::to_le_bytes).concat();
+    for block in [section_header, displaced] {
+        out.extend_from_slice(&block);
+        out.extend(crc32c::crc32c(&block).to_le_bytes());
+    }
+    let tail = [segments, &(out.len() as u64).to_le_bytes()[..], &trailer[8..12]].concat();
+    out.extend_from_slice(&tail);
+    out.extend(crc32c::crc32c_append(crc32c::crc32c(header), &tail).to_le_bytes());
+    out
+}
+
+#[test]
+fn keys_displaced_by_another_key_with_the_same_old_tag_survive_the_upgrade() {
+    let copy = copy_of_version(10);
+    let path = copy.path().join("segments/checkpoint");
+    fs::write(&path, displace_all_entries(&fs::read(&path).unwrap(), b"film")).unwrap();
+    let store = open_and_compare(copy.path(), 10);
+    assert!(store.recovery_report().keys_from_checkpoint > 0, "the whole log was replayed");
+    assert!(store.get("key 4").unwrap().is_some());
+    store.close().unwrap();
+    open_and_compare(copy.path(), 10);
+}
+
 #[test]
 fn a_store_of_each_version_is_restored_without_a_checkpoint() {
     for version in 1..=NEWEST {
