@@ -120,6 +120,11 @@ impl LiveIndex {
         mut keys: BTreeSet<Key>,
         most: usize,
     ) -> Result<DocumentSnapshot<'m>> {
+        if most == usize::MAX {
+            // Changes that are delivered only after the snapshot has been taken stay pending, and
+            // would therefore be indexed twice.
+            self.changes.deliver_changes(supervisor.data())?;
+        }
         let mut taken = self.inbox.lock().take_batch(most);
         keys.append(&mut taken);
         let outcome = self.read_changes(state, supervisor, &mut keys, most);
