@@ -122,13 +122,13 @@ fn shards_answer_as_a_single_server() {
     for line in [
         "FT.SYNUPDATE books pets dog hound",
         "FT.DICTADD words fog",
-        "FT.ADD books book:1 1 REPLACE PARTIAL FIELDS shelf moved",
+        "FT.ADD books book:1 1 REPLACE PARTIAL FIELDS shelf spare",
     ] {
         run_command(&mut single, line);
         write(&mut Client::new(cluster.addresses()), line);
     }
     assert_eq!(answer(&cluster, 0, "FT.SEARCH books hound LIMIT 0 0"), "[45]");
-    assert!(answer(&cluster, 0, "FT.GET books book:1").contains("shelf moved"));
+    assert!(answer(&cluster, 0, "FT.GET books book:1").contains("shelf spare"));
     for line in [
         "FT.SPELLCHECK books dox|red TERMS INCLUDE words",
         "FT.SEARCH books * SORTBY page DESC LIMIT 5 7",

@@ -152,12 +152,17 @@ fn use_data_and_scripts(observer: &mut Observer, server: &InProcessServer) {
     client.call(&[b"EVAL", b"return 1", b"0"]);
     let library = b"#!lua name=library\nredis.register_function('one', function() return 1 end)";
     client.call(&[b"FUNCTION", b"LOAD", library]);
-    run(&mut client, "CONFIG SET search-buffer-size 1kb");
     run(&mut client, "FT.CREATE index SCHEMA n NUMERIC, HSET other n 2");
     run(&mut client, "FT.AGGREGATE index * LOAD 1 @n WITHCURSOR COUNT 1");
     observer.await_change(server, "expired_keys search_cursors instantaneous_ops_per_sec");
-    observer.await_change(server, "search_file_bytes");
     run(&mut client, "FT.DROPINDEX index");
+}
+
+/// Uses a separate process, because only the server's own allocator measures an index's buffer.
+fn flush_a_search_index(observer: &mut Observer) {
+    let server = TestServer::new().set("search-buffer-size", "1kb").start();
+    run(&mut server.client(), "FT.CREATE index SCHEMA n NUMERIC, HSET doc n 1, HSET other n 2");
+    observer.await_change(&server, "search_file_bytes");
 }
 
 fn wait_and_subscribe(observer: &mut Observer, server: &InProcessServer) {
@@ -303,6 +308,7 @@ fn a_workload_changes_every_field_that_the_documentation_does_not_list() {
     let mut observer = Observer::default();
     let server = start_primary();
     use_data_and_scripts(&mut observer, &server);
+    flush_a_search_index(&mut observer);
     wait_and_subscribe(&mut observer, &server);
     cause_errors(&mut observer, &server);
     exceed_limits_of_clients(&mut observer);
