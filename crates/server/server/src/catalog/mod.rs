@@ -25,9 +25,6 @@ use crate::scripting::budget::CatalogBudget;
 use crate::scripting::functions::Libraries;
 use crate::scripting::loading_host::{CancellationCheck, NEVER_CANCELLED};
 
-/// Loads and restores add libraries in batches of this many bytes, because every change copies and
-/// stores the whole catalog.
-pub(crate) const LIBRARY_BATCH_BYTES: usize = 4 << 20;
 /// Maximum number of indexes and aliases. The limit exists because every write is matched against
 /// the prefixes of all indexes.
 const MAX_INDEXES: usize = 512;

@@ -29,9 +29,11 @@ use super::indexes::{IndexFlushDetector, drop_indexes_except};
 use super::recent_keys::RecentKeys;
 use super::save::{check_running, dump_path};
 use super::{own_files, space};
-use crate::catalog::LIBRARY_BATCH_BYTES;
 use crate::server::Server;
 
+/// Loads and restores add libraries in batches of this many bytes, because every change copies and
+/// stores the whole catalog.
+pub(crate) const LIBRARY_BATCH_BYTES: usize = 4 << 20;
 /// Maximum number of command batches in flight during a load.
 const BATCHES_IN_FLIGHT: usize = 2;
 /// Interval between progress messages in the log, in seconds.

@@ -51,7 +51,7 @@ pub(crate) use applier::{
 pub(crate) use dump::{Dump, DumpSource, FeatureCounts, is_snapshot_limit_error};
 pub(crate) use found::{DataFileChoice, RedisFilesToLoad, find_redis_files};
 pub(crate) use indexes::{AddedAfterFlush, IndexFlushDetector, drop_indexes_except};
-pub(crate) use load::{LoadError, input_memory_limit, load};
+pub(crate) use load::{LIBRARY_BATCH_BYTES, LoadError, input_memory_limit, load};
 pub(crate) use own_connection::{LoopbackConnection, connect_to_self};
 pub(crate) use recent_keys::RecentKeys;
 pub(crate) use save::{RdbContent, ShutdownBehavior, check_running, save, write_file};

@@ -18,8 +18,7 @@ use aryavarth_types::rdb::{catalog_entry_from_library, is_fragment_command};
 use aryavarth_types::validity::format_key_for_message;
 
 use super::{decode_single_command, failed};
-use crate::catalog::LIBRARY_BATCH_BYTES;
-use crate::rdb_files::{CommandApplier, RejectedCommand};
+use crate::rdb_files::{CommandApplier, LIBRARY_BATCH_BYTES, RejectedCommand};
 use crate::server::Server;
 
 /// After sending a command of at least this many bytes, the writer waits for the reply immediately,
