@@ -133,6 +133,8 @@ const OTHER_HASHER_USERS: &[&str] = &[
     // These store the seed of their SipHash.
     "crates/engine/src/index/hash.rs",
     "crates/redis/types/src/json/tree/node.rs",
+    // This keys its SipHash with a secret from `RandomState`.
+    "crates/redis/write-path/src/overlay.rs",
     // Clients do not choose the input.
     "crates/engine/src/compaction/sample/secrets.rs",
     "crates/engine/src/log/record_cache.rs",
