@@ -23,12 +23,12 @@ KEYS, PIPELINES = 200, 100
 ROWS = [
     ("counter", 1, "GET <key>", 4),
     ("counter", 1, "SET <key> <text>", 6.5),
-    ("list", 100, "LPUSH <key> <text><text> ; RPOP <key>", 37),
-    ("sorted-set", 500, "ZADD <key> <n> <text> ; ZPOPMIN <key>", 72),
-    ("hash", 100, "HINCRBY <key> count 1", 23),
-    ("hash", 100, "HSET <key> <member> <text>", 22),
+    ("list", 100, "LPUSH <key> <text><text> ; RPOP <key>", 30),
+    ("sorted-set", 500, "ZADD <key> <n> <text> ; ZPOPMIN <key>", 58),
+    ("hash", 100, "HINCRBY <key> count 1", 17),
+    ("hash", 100, "HSET <key> <member> <text>", 20),
     ("hash", 10, "HSET <key> <member> <text>", 11),
-    ("stream", 10, "XADD <key> * body <text><text><text><text>", 30),
+    ("stream", 10, "XADD <key> * body <text><text><text><text>", 25),
 ]
 # Valgrind passes PR_GET_AUXV on to the kernel, whose answer is wrong for the program. Without it, the program reads /proc.
 WITHOUT_PRCTL = "strace -D -o /dev/null -e trace=prctl -e inject=prctl:error=EINVAL".split()
